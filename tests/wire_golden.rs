@@ -591,14 +591,12 @@ fn check_what_clients_exchange_with_dataservers(goldens: &mut Goldens) {
     goldens.check(
         WriteBlockRequest {
             content: Some(write_block_request::Content::Metadata(metadata)),
-            chunk_crc32c: None,
         },
         &[b"\x0a\x16", &metadata_fields.concat()], // 1 metadata
     );
     goldens.check(
         WriteBlockRequest {
             content: Some(write_block_request::Content::ChunkData((&b"\x00\xff"[..]).into())),
-            chunk_crc32c: None,
         },
         &[b"\x12\x02\x00\xff"], // 2 chunk_data
     );
@@ -1012,7 +1010,7 @@ fn messages_have_the_contracts_fields_numbers_and_types() {
         ),
         (
             "ReadBlockResponse",
-            "1: bytes chunk_data, 2: optional uint64 offset, 3: optional fixed32 crc32c",
+            "1: bytes chunk_data, 2: optional uint64 offset, 3: optional fixed32 crc32c, 4: optional fixed32 remainder",
         ),
         ("DeleteBlockRequest", "1: uint64 block_id, 2: bytes ticket"),
         ("DeleteBlockResponse", "1: bool success"),

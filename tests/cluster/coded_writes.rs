@@ -350,7 +350,7 @@ async fn a_short_stall_affects_only_the_blocks_of_its_time() {
     );
     let begun = files.begin("/f", bytes.len() as u64).await.unwrap();
     // The source gives four blocks a second, so the upload lasts well beyond the stall.
-    let paced = futures::StreamExt::then(futures::stream::iter(bytes.chunks(BLOCK)), async |piece| {
+    let paced = futures::stream::iter(bytes.chunks(BLOCK)).then(async |piece| {
         tokio::time::sleep(Duration::from_millis(250)).await;
         Ok::<_, TransferError>(Bytes::copy_from_slice(piece))
     });

@@ -182,6 +182,7 @@ fn good(rng: &mut StdRng) -> (&'static str, Vec<u8>) {
     match rng.random_range(0..10) {
         0 | 1 => {
             let request = AppendRequest {
+                crc32c: None,
                 clock_ms: 0,
                 vote: Some(vote(rng)),
                 prev_log_id: any_log_id(rng),

@@ -76,7 +76,8 @@ impl Gateway {
         Gateway::spawn(command)
     }
 
-    fn spawn(mut command: Command) -> Gateway {
+    /// Runs a command that ends with the arguments of `minfs s3`, and waits until the gateway listens.
+    pub fn spawn(mut command: Command) -> Gateway {
         let mut process = command.stderr(Stdio::inherit()).spawn().unwrap();
         let mut line = String::new();
         BufReader::new(process.stdout.take().unwrap())

@@ -111,7 +111,10 @@ async fn write(
     let party = || Party::of(Some(caller));
     let charge = Charge::new(service.memory.take(party(), Buffer::SIZE)?);
     let place = service.writes.take(party(), 1)?;
-    service.write(Some(caller), metadata, body, place, &charge).await
+    let (answer, _) = service
+        .write(Some(caller), metadata, body, place, &charge)
+        .await?;
+    Ok(answer)
 }
 
 async fn send(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8], limit: Duration) -> io::Result<()> {

@@ -14,8 +14,7 @@
 //! because the receiver would then store a truncated block.
 
 use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -38,6 +37,10 @@ use super::peers::Peer;
 /// The maximum number of bytes that are queued for one destination of a block.
 const QUEUE: usize = 512 << 10;
 
+/// The header of an answer to `WriteBlock` that has the CRC-32C of the bytes that arrived, as a decimal number. An old client
+/// declares no checksum, so only this header shows a DataServer that the block which it forwarded was damaged on its way.
+pub(super) const RECEIVED_CRC32C: &str = "minfs-crc32c";
+
 /// The bytes that are collected for one write to the disk.
 pub(super) const BATCH: usize = 256 << 10;
 
@@ -55,6 +58,8 @@ pub(super) enum Failure {
     Replica(String),
     #[error("no DataServer of this cluster is there")]
     NoMember,
+    #[error("it has received other bytes than were sent")]
+    Damaged,
     #[error("no progress for {0:?}")]
     Stalled(Duration),
     #[error("it hangs")]
@@ -348,38 +353,36 @@ async fn forward(
     metadata: WriteBlockMetadata,
     feed: mpsc::Receiver<Part>,
 ) -> Result<(), Failure> {
-    let ended = Arc::new(AtomicBool::new(false));
+    let ended = Arc::new(OnceLock::new());
     let (abandon, abandoned) = oneshot::channel();
     let call = peer.write_block(body(metadata, feed, ended.clone(), abandon));
     let answer = tokio::select! {
-        answer = call => answer.map_err(replica_failure)?.into_inner(),
+        answer = call => answer.map_err(replica_failure)?,
         // Dropping the call resets its stream.
         Ok(()) = abandoned => return Err(Failure::Cancelled),
     };
-    match (answer.success, ended.load(Ordering::SeqCst)) {
-        (true, true) => Ok(()),
-        (true, false) => Err(Failure::Replica(
+    let received = answer.metadata().get(RECEIVED_CRC32C);
+    let received = received.and_then(|text| text.to_str().ok()?.parse::<u32>().ok());
+    match (answer.get_ref().success, ended.get()) {
+        (true, Some(sent)) if received.is_some_and(|received| received != *sent) => Err(Failure::Damaged),
+        (true, Some(_)) => Ok(()),
+        (true, None) => Err(Failure::Replica(
             "it answered before it had received everything".to_owned(),
         )),
         (false, _) => Err(Failure::Replica("it did not store the block".to_owned())),
     }
 }
 
-/// Returns the request stream of a forwarding call. The stream ends only when the block is complete. If the write is
-/// aborted, the stream stays open, and `abandon` tells the caller to cancel the call.
+/// Returns the request stream of a forwarding call. The stream ends only when the block is complete, and then sets
+/// `ended` to its checksum. If the write is aborted, the stream stays open, and `abandon` tells the caller to cancel the
+/// call.
 fn body(
     metadata: WriteBlockMetadata,
     feed: mpsc::Receiver<Part>,
-    ended: Arc<AtomicBool>,
+    ended: Arc<OnceLock<u32>>,
     abandon: oneshot::Sender<()>,
 ) -> impl Stream<Item = WriteBlockRequest> + Send + 'static {
-    // Without a declared checksum, only the checksums of the chunks let the receiver notice damage on the way.
-    let is_declared = metadata.crc32c.is_some();
-    let message = move |content: Content| WriteBlockRequest {
-        chunk_crc32c: match &content {
-            Content::ChunkData(data) if !is_declared => Some(crc32c::crc32c(data)),
-            Content::ChunkData(_) | Content::Metadata(_) => None,
-        },
+    let message = |content| WriteBlockRequest {
         content: Some(content),
     };
     let start = (Some(metadata), feed, ended, abandon);
@@ -389,8 +392,8 @@ fn body(
         }
         match feed.recv().await {
             Some(Part::Data(data)) => Some((message(Content::ChunkData(data)), (None, feed, ended, abandon))),
-            Some(Part::End(_)) => {
-                ended.store(true, Ordering::SeqCst);
+            Some(Part::End(checksums)) => {
+                ended.get_or_init(|| checksums.crc32c());
                 None
             }
             None => {

@@ -32,7 +32,7 @@ use super::fetch::{self, DEFAULT_BLOCK_SIZE, Wanted};
 use super::guard::{Guard, WriteOnce};
 use super::liveness::Liveness;
 use super::peers::Peers;
-use super::pipeline::{Failure, Outcome, Pipeline, disk_failure};
+use super::pipeline::{Failure, Outcome, Pipeline, RECEIVED_CRC32C, disk_failure};
 use super::shares::{Party, Share, Shares};
 use super::upload::{Body, Upload};
 
@@ -181,7 +181,7 @@ impl Service {
     }
 
     /// Checks a write, and passes its data to the local disk and to the other replicas. `place` is the write's slot in
-    /// the limit of concurrent writes.
+    /// the limit of concurrent writes. Returns the answer, and the checksum of the bytes that arrived.
     pub(super) async fn write<B: Body>(
         &self,
         caller: Option<&Caller>,
@@ -189,7 +189,7 @@ impl Service {
         body: &mut B,
         place: Share,
         charge: &Charge,
-    ) -> Result<WriteBlockResponse, Status> {
+    ) -> Result<(WriteBlockResponse, u32), Status> {
         let (guard, ticket) = (&self.guard, &metadata.ticket);
         let mut once = match BlockId(metadata.block_id) {
             shard if B::TAKES_SHARDS && shard.shard().is_some() && metadata.replica_locations.is_empty() => {
@@ -213,7 +213,10 @@ impl Service {
             once.add(&data).await?;
             while let Some(piece) = body.piece(&mut data) {
                 if !pipeline.feed(&piece).await {
-                    return write_response(block, pipeline.cancel().await);
+                    return Ok((
+                        write_response(block, pipeline.cancel().await)?,
+                        check.checksums.crc32c(),
+                    ));
                 }
             }
         }
@@ -226,7 +229,11 @@ impl Service {
         if !rest.is_empty() {
             pipeline.feed(&rest).await;
         }
-        write_response(block, pipeline.finish(check.checksums).await)
+        let crc32c = check.checksums.crc32c();
+        Ok((
+            write_response(block, pipeline.finish(check.checksums).await)?,
+            crc32c,
+        ))
     }
 
     /// Copies a replica of at most `most` bytes for the RPC `CopyBlock`, unless this DataServer has it already.
@@ -326,7 +333,10 @@ impl DataServerService for Service {
         let mut upload = Upload::new(stream, charge.clone(), self.stall_timeout * CLIENT_TIMEOUT_FACTOR);
         let metadata = upload.metadata().await?;
         let written = self.write(caller.as_ref(), metadata, &mut upload, place, &charge);
-        written.await.map(Response::new)
+        let (answer, crc32c) = written.await?;
+        let mut response = Response::new(answer);
+        response.metadata_mut().insert(RECEIVED_CRC32C, crc32c.into());
+        Ok(response)
     }
 
     type ReadBlockStream = BoxStream<'static, Result<ReadBlockResponse, Status>>;
@@ -526,8 +536,8 @@ fn too_large(block: BlockId, length: u64) -> Status {
     ))
 }
 
-/// Builds the response to a block write from the results of all destinations. Fails only if no destination stored the
-/// block.
+/// Builds the response to a block write from the results of all destinations. Fails if no destination stored the
+/// block, or if one stored wrong bytes.
 pub(super) fn write_response(block: BlockId, outcomes: Vec<Outcome>) -> Result<WriteBlockResponse, Status> {
     let places = outcomes.len();
     let mut failed_replicas = Vec::new();
@@ -536,6 +546,12 @@ pub(super) fn write_response(block: BlockId, outcomes: Vec<Outcome>) -> Result<W
     for Outcome { addr, result } in outcomes {
         if let Err(failure) = result {
             log::debug!("block {block} was not stored at {addr}: {failure}");
+            if failure == Failure::Damaged {
+                // The wrong replica is stored, so the client must not complete its file with this write.
+                return Err(Status::data_loss(format!(
+                    "block {block} was damaged on its way to {addr}"
+                )));
+            }
             full |= matches!(failure, Failure::DiskFull(_));
             reasons.push(format!("{addr}: {failure}"));
             failed_replicas.push(addr);

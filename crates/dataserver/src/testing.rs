@@ -410,14 +410,12 @@ pub fn declared(block_id: u64, replicas: &[&str], data: &[u8]) -> WriteBlockMeta
 pub fn first(metadata: WriteBlockMetadata) -> WriteBlockRequest {
     WriteBlockRequest {
         content: Some(Content::Metadata(metadata)),
-        chunk_crc32c: None,
     }
 }
 
 pub fn chunk(data: impl Into<Bytes>) -> WriteBlockRequest {
     WriteBlockRequest {
         content: Some(Content::ChunkData(data.into())),
-        chunk_crc32c: None,
     }
 }
 

@@ -117,22 +117,10 @@ impl Body for Upload {
     const TAKES_SHARDS: bool = false;
 
     async fn data(&mut self) -> Result<Option<Bytes>, Status> {
-        let Some(WriteBlockRequest {
-            content,
-            chunk_crc32c,
-        }) = self.message().await?
-        else {
+        let Some(message) = self.message().await? else {
             return Ok(None);
         };
-        match content {
-            Some(Content::ChunkData(data))
-                if chunk_crc32c.is_some_and(|stated| stated != crc32c::crc32c(&data)) =>
-            {
-                Err(Status::data_loss(format!(
-                    "block {} was damaged on its way",
-                    self.block
-                )))
-            }
+        match message.content {
             Some(Content::ChunkData(data)) => Ok(Some(data)),
             Some(Content::Metadata(_)) | None => Err(Status::invalid_argument(format!(
                 "block {}: a message without data",

@@ -4,16 +4,22 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use object_store::aws::AmazonS3;
-use object_store::{ObjectStoreExt, RetryConfig};
+use object_store::{ClientOptions, ObjectStoreExt, RetryConfig};
+use reqwest::header::{HeaderMap, HeaderValue};
 use tempfile::TempDir;
+use tokio::time::timeout;
 
 use super::site::Row;
 use crate::support::cluster::EVENTUALLY;
 use crate::support::mount::MountPoints;
-use crate::support::s3_gateway::{self, Gateway};
+use crate::support::s3_gateway::{self, Gateway, KEY};
 use crate::support::wait::until;
+
+/// How long one read or write may take, with all its retries.
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The key of the objects with SSE-C, in Base64.
 const CUSTOMER_KEY: &str = "MDEyMzQ1Njc4OTAxMjM0NTY3ODkwMTIzNDU2Nzg5MDE=";
@@ -71,11 +77,25 @@ impl Doors {
         mount
             .args(["--server", servers, "--timeout", "3s", "mount"])
             .arg(mount_point.path());
+        let mut gateway = Command::new(program);
+        gateway.args([
+            "--server",
+            servers,
+            "s3",
+            "--listen",
+            "127.0.0.1:0",
+            "--trusted-proxy",
+            "127.0.0.1",
+        ]);
+        gateway
+            .env("MINFS_ACCESS_KEY", KEY[0])
+            .env("MINFS_SECRET_KEY", KEY[1])
+            .stdout(Stdio::piped());
         let doors = Doors {
             program: program.to_owned(),
             servers: servers.to_owned(),
             mount: mount.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap(),
-            gateway: Gateway::start_program(program, servers),
+            gateway: Gateway::spawn(gateway),
             mount_point,
             local: TempDir::new().unwrap(),
         };
@@ -89,6 +109,7 @@ impl Doors {
     /// Runs the command `minfs`. Returns what it has printed.
     pub async fn run(&self, arguments: &[&str]) -> Result<Vec<u8>, String> {
         let mut command = tokio::process::Command::new(&self.program);
+        command.kill_on_drop(true);
         command
             .args(["--server", &self.servers, "--timeout", "3s"])
             .args(arguments);
@@ -111,12 +132,35 @@ impl Doors {
         };
         let builder = s3_gateway::builder(&self.gateway.endpoint, "bucket").with_retry(once);
         match row {
-            Row::SseC => builder.with_ssec_encryption(CUSTOMER_KEY).build().unwrap(),
+            Row::SseC => {
+                // SSE-C needs TLS, so the client acts as a proxy that has ended it.
+                let mut headers = HeaderMap::new();
+                headers.insert("x-forwarded-proto", HeaderValue::from_static("https"));
+                let options = ClientOptions::new()
+                    .with_allow_http(true)
+                    .with_no_system_certificates(true)
+                    .with_default_headers(headers);
+                builder
+                    .with_client_options(options)
+                    .with_ssec_encryption(CUSTOMER_KEY)
+                    .build()
+                    .unwrap()
+            }
             _ => builder.build().unwrap(),
         }
     }
 
     pub async fn read(&self, door: Door, set: &str, row: Row) -> Result<Vec<u8>, String> {
+        let read = timeout(PATIENCE, self.read_once(door, set, row)).await;
+        read.unwrap_or_else(|_| panic!("{door:?} hangs while it reads {row:?}"))
+    }
+
+    pub async fn write(&self, door: Door, set: &str, row: Row) -> Result<(), String> {
+        let written = timeout(PATIENCE, self.write_once(door, set, row)).await;
+        written.unwrap_or_else(|_| panic!("{door:?} hangs while it writes {set}/{row:?}"))
+    }
+
+    async fn read_once(&self, door: Door, set: &str, row: Row) -> Result<Vec<u8>, String> {
         let key = row.key(set);
         let (path, s3) = (format!("/bucket/{key}"), self.s3(row));
         match door {
@@ -143,7 +187,7 @@ impl Doors {
         }
     }
 
-    pub async fn write(&self, door: Door, set: &str, row: Row) -> Result<(), String> {
+    async fn write_once(&self, door: Door, set: &str, row: Row) -> Result<(), String> {
         let (key, bytes) = (row.key(set), row.bytes());
         match door {
             Door::Command => {

@@ -201,20 +201,32 @@ async fn no_writer_stores_a_flipped_bit() {
             .await
             .unwrap();
         let flipped = site.flipped();
-        site.flip(&links, Way::In);
-        if links.is_empty() {
-            site.meta_link.flip(&[Way::In]);
-        }
         for is_coded in [false, true] {
             site.set_coding(is_coded).await;
-            let cells = DOORS.into_iter().flat_map(|door| ROWS.map(|row| (door, row)));
-            let cells = cells.filter(|(door, row)| door.writes(*row) && (*row == Row::Coded) == is_coded);
-            let writes = cells.map(async |(door, row)| {
-                let set = format!("{fault}-{door:?}");
-                let result = doors.write(door, &set, row).await;
-                (set, row, result, links.len() == 1)
+            site.flip(&links, Way::In);
+            if links.is_empty() {
+                site.meta_link.flip(&[Way::In]);
+            }
+            let column = async |door: Door| {
+                let rows = ROWS
+                    .into_iter()
+                    .filter(|row| door.writes(*row) && (*row == Row::Coded) == is_coded);
+                let cells = rows.map(async |row| {
+                    let set = format!("{fault}-{door:?}");
+                    let result = doors.write(door, &set, row).await;
+                    (set, row, result, links.len() == 1)
+                });
+                join_all(cells).await
+            };
+            let (by_mount, by_others) = tokio::join!(column(Door::Mount), async {
+                let cells = join_all([Door::Command, Door::S3].map(column)).await;
+                // A mount tries until it succeeds.
+                if links.len() != 1 {
+                    site.flip(&[], Way::In);
+                }
+                cells
             });
-            written.extend(join_all(writes).await);
+            written.extend(by_mount.into_iter().chain(by_others.into_iter().flatten()));
         }
         assert!(site.flipped() > flipped, "{fault}");
     }

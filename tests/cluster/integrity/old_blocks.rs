@@ -2,11 +2,13 @@
 
 use minfs_dataserver::testing::{metadata, peer, write};
 use minfs_proto::admin::CheckFilesRequest;
+use tonic::Code;
 
 use super::setup;
 use super::site::{Site, until_sealed};
 use crate::support::blocks::{content, read_block};
 use crate::support::cluster::{EVENTUALLY, shared_turn};
+use crate::support::link::Way;
 use crate::support::minfs::{done, ended, got, minfs};
 use crate::support::wait::until;
 use crate::written_blocks::OldWrite;
@@ -95,4 +97,23 @@ async fn replicas_that_differ_stay_unsealed_until_the_checksum_of_their_file_dec
     .await;
     done(&servers, &["fsck", "--deep"]);
     assert!(got(&servers, "/f") == right);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_fails_if_a_bit_flips_while_a_data_server_forwards_it() {
+    let _turn = shared_turn();
+    let site = Site::start(setup(), None).await;
+    let bytes = content(1, 400_000);
+    let old = OldWrite::begin(&site.cluster, 0, "/f", bytes.len()).await;
+    let last = site
+        .links
+        .iter()
+        .position(|link| link.addr == old.block.locations[2]);
+    site.flip(&[last.unwrap()], Way::In);
+    assert_eq!(old.send(&bytes).await, Err(Code::DataLoss));
+
+    site.flip(&[], Way::In);
+    assert_eq!(old.send(&bytes).await, Ok(true));
+    old.finalize(&bytes).await.unwrap();
+    until_sealed(&site.client).await;
 }

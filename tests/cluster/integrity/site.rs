@@ -74,7 +74,7 @@ pub struct Site {
     pub scrub_rate: &'static str,
     /// The directory of the programs that run.
     programs: PathBuf,
-    /// The highest block number of each file that [`Site::fill`] has written.
+    /// The highest block number of each row that [`Site::fill`] has written.
     last_blocks: BTreeMap<u64, Row>,
 }
 
@@ -159,13 +159,22 @@ impl Site {
                     .unwrap()
                     .blocks;
                 assert_eq!(blocks[0].shards.is_some(), row == Row::Coded, "{row:?}");
-                assert_eq!(blocks[0].extents.is_empty(), row != Row::Patched, "{row:?}");
-                self.last_blocks
-                    .insert(blocks.iter().map(|block| block.id).max().unwrap(), row);
+                assert_eq!(BlockId(blocks[0].id).is_patched(), row == Row::Patched, "{row:?}");
             }
+            self.data.healthy(&self.client, EVENTUALLY).await;
+            let last = until("the DataServers have the row", EVENTUALLY, async || {
+                let last = self
+                    .data
+                    .replicas()
+                    .into_keys()
+                    .map(|id| BlockId(id).whole().0)
+                    .max()?;
+                (!self.last_blocks.contains_key(&last)).then_some(last)
+            })
+            .await;
+            self.last_blocks.insert(last, row);
         }
         drop(doors);
-        self.data.healthy(&self.client, EVENTUALLY).await;
         if self.programs != program("") {
             self.programs = program("");
             self.cluster.terminate(0).await;

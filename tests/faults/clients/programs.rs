@@ -98,6 +98,7 @@ pub async fn send(
             md5,
             condition,
         } => Change::Finalize(Finalize {
+            block_checksums: Vec::new(),
             target: target(path),
             inode: *inode,
             size: *size,

@@ -145,7 +145,7 @@ async fn a_file_that_fails_to_migrate_is_named_and_a_later_run_copies_it() {
     // The new DataServers return other data than they received: the file never appears.
     new.data
         .iter()
-        .for_each(|server| server.fail_reads([DataFault::Altered]));
+        .for_each(|server| server.fail_reads(vec![DataFault::Altered; 100]));
     let (exit, report) = migrate(&["/a/f"]).await;
     assert_eq!(exit, Exit::Damaged, "{report}");
     assert!(!new.cluster.paths().contains(&"/a/f".to_string()));

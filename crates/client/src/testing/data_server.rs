@@ -285,7 +285,6 @@ impl DataHandler {
                 .chain(chunks.into_iter().map(Content::ChunkData))
                 .map(|content| WriteBlockRequest {
                     content: Some(content),
-                    chunk_crc32c: None,
                 });
             let taken = async {
                 let mut other = DataServerServiceClient::connect(format!("http://{addr}"))

@@ -101,7 +101,13 @@ async fn meta_servers_of_another_cluster_get_no_reports_and_give_no_orders() {
     .await;
     let before = meta.state().heartbeats.len();
     // A change that would normally trigger a heartbeat.
-    assert!(write(&a.peer, metadata(2, &[]), b"x").await.unwrap().success);
+    let block = (minfs_proto::ids::BlockId(2), vec![b"x".to_vec().into()]);
+    a.server
+        .store()
+        .put_unchecked(vec![block])
+        .await
+        .remove(0)
+        .unwrap();
     // In the time of twenty heartbeats of another DataServer, the other cluster receives none.
     let other = Node::with(&MetaServer::start(), |settings| {
         settings.metaservers = vec![meta.addr.clone()];
@@ -126,11 +132,16 @@ async fn meta_servers_of_another_cluster_get_no_reports_and_give_no_orders() {
         .filter(|(_, beat)| beat.data_server_id == id)
         .count();
     assert!(heartbeats <= before, "{heartbeats} heartbeats, {before} before");
-    assert_eq!(a.read(1).await.unwrap(), b"x");
+    // The other cluster has its own block 1, so this one must not be served.
+    assert_eq!(a.read(1).await.unwrap_err().code(), Code::Unavailable);
     // When the MetaServers belong to the right cluster again, heartbeats continue.
     drop(other);
     meta.state().cluster_id = "own".to_owned();
     meta.reported(id, &[1, 2], &[]).await;
+    assert_eq!(
+        until("it serves again", async || a.read(1).await.ok()).await,
+        b"x"
+    );
 }
 
 #[tokio::test]

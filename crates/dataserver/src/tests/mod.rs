@@ -270,13 +270,7 @@ async fn wrong_requests_are_refused_with_a_reason() {
     for (messages, named) in [
         (vec![], "first message"),
         (vec![chunk("data")], "first message"),
-        (
-            vec![WriteBlockRequest {
-                content: None,
-                chunk_crc32c: None,
-            }],
-            "first message",
-        ),
+        (vec![WriteBlockRequest { content: None }], "first message"),
         (vec![first(metadata(0, &[]))], "block id: 0"),
         (vec![first(metadata(1 << 63, &[]))], "block id"),
         (vec![first(metadata(7, &["nonsense"]))], "replica_locations"),

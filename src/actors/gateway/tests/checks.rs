@@ -103,7 +103,7 @@ async fn every_state_of_a_file_is_reported() {
         blocks: 6,
         bytes: 24,
         unreported: 0,
-        unsealed_blocks: 0,
+        unsealed_blocks: 6,
     };
     assert_eq!(answer.counts, Some(counts));
     let at = |servers: &[u32]| servers.iter().map(|n| format!("ds-{n}:8000")).collect();

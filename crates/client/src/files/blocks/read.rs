@@ -346,7 +346,12 @@ impl StoredRead {
             } else {
                 ""
             };
-            TransferError::DataServers(format!("block {} cannot be read: {why}{end}", self.block.id))
+            let why = format!("block {} cannot be read: {why}{end}", self.block.id);
+            let is_mismatch = |(_, failure): &(_, ReadFailure)| matches!(failure, ReadFailure::Mismatch(_));
+            match !self.failures.is_empty() && self.failures.iter().all(is_mismatch) {
+                true => TransferError::Damaged(why),
+                false => TransferError::DataServers(why),
+            }
         })
     }
 

@@ -431,7 +431,6 @@ impl DataServers {
                 mover.note();
                 WriteBlockRequest {
                     content: Some(content),
-                    chunk_crc32c: None,
                 }
             });
         let mut server = self.connected(addr).map_err(invalid)?;

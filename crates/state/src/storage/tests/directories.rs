@@ -94,8 +94,9 @@ fn filled(dir: &Path) -> Storage {
     }
     let tables = dump(&storage);
     // These need a later format than the tests here begin with.
-    let is_filled =
-        |(name, table): (&&str, &Vec<_>)| !table.is_empty() || ["mounts", "extents"].contains(name);
+    let is_filled = |(name, table): (&&str, &Vec<_>)| {
+        !table.is_empty() || ["mounts", "extents", "checksums"].contains(name)
+    };
     assert!(tables.iter().all(is_filled), "{tables:?}");
     storage
 }

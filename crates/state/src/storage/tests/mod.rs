@@ -290,7 +290,10 @@ fn put(raw: &str, content: &'static [u8], servers: &[u32]) -> Op {
     Op::Client(ClientOp::Put {
         target: target(raw),
         content: content.into(),
-        checksums: Checksums::default(),
+        checksums: Checksums {
+            md5: String::new(),
+            crc32c: Some(crc32c::crc32c(content)),
+        },
         attributes: AttributeChange::default(),
         condition: Condition::Any,
         plan: Some(AllocationPlan {

@@ -2,11 +2,11 @@
 
 use super::checksums::with_checksums;
 use super::*;
-use crate::domain::formats::WITH_BLOCK_CHECKSUMS;
+use crate::domain::formats::{FORMAT, WITH_BLOCK_CHECKSUMS};
 
 /// Writes files of one block with an MD5, in the order of their names, as `minfs put` does. The names have 12 characters.
 /// Returns the bytes that each file takes.
-fn bytes_per_file(count: u64, is_sealed: bool) -> f64 {
+fn bytes_per_file(count: u64, format: Option<u32>) -> f64 {
     const BATCH: u64 = 256;
     let dir = tempfile::tempdir().unwrap();
     let mut storage = Storage::open(&StorageOptions {
@@ -14,8 +14,8 @@ fn bytes_per_file(count: u64, is_sealed: bool) -> f64 {
         ..options(dir.path())
     })
     .unwrap();
-    if is_sealed {
-        let format = WITH_BLOCK_CHECKSUMS;
+    let is_sealed = format >= Some(WITH_BLOCK_CHECKSUMS);
+    if let Some(format) = format {
         apply_op(&mut storage, UpkeepOp::RaiseFormat { format }.into()).unwrap();
     }
     let bytes = |storage: &Storage| storage.reader().read(|view| view.bytes()).unwrap();
@@ -50,16 +50,22 @@ fn bytes_per_file(count: u64, is_sealed: bool) -> f64 {
 }
 
 #[test]
-fn a_file_takes_at_most_110_bytes_and_8_for_its_checksum_when_names_come_in_order() {
-    let bytes = bytes_per_file(5_000, false);
+fn a_file_takes_at_most_110_bytes_when_names_come_in_order() {
+    let bytes = bytes_per_file(5_000, None);
     assert!(bytes <= 110.0, "{bytes:.1} bytes a file");
-    let more = bytes_per_file(5_000, true) - bytes;
-    assert!((4.0..=8.0).contains(&more), "{more:.1} bytes for a checksum");
+}
+
+#[test]
+fn the_checksum_of_a_small_file_takes_at_most_8_bytes() {
+    let [without, with] =
+        [WITH_BLOCK_CHECKSUMS - 1, WITH_BLOCK_CHECKSUMS].map(|format| bytes_per_file(5_000, Some(format)));
+    println!("{without:.1} bytes a file, and {with:.1} with its checksum");
+    assert!((4.0..=8.0).contains(&(with - without)));
 }
 
 /// `cargo test -p minfs-state --lib bytes_of_200_000_files -- --ignored --nocapture`
 #[test]
 #[ignore = "a measurement"]
 fn bytes_of_200_000_files() {
-    println!("{:.1} bytes a file", bytes_per_file(200_000, true));
+    println!("{:.1} bytes a file", bytes_per_file(200_000, Some(FORMAT)));
 }

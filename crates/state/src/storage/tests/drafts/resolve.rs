@@ -221,7 +221,7 @@ impl Paths<'_> {
                 ClientOp::Put {
                     checksums: Checksums {
                         md5: format!("{content:02x?}"),
-                        crc32c: Some(content.len() as u32),
+                        crc32c: Some(crc32c::crc32c(&content)),
                     },
                     content: content.into(),
                     attributes: AttributeChange::default(),
