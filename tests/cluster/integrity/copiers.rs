@@ -163,8 +163,23 @@ async fn cells(copier: Copier, fault: Fault, former: Option<&Path>, table: &mut 
     let before = site
         .plant(|n, _| copier == Copier::Restore || (fault, n) == (Fault::Wrong, FAULTY))
         .await;
-    let planted = |n: usize, id: u64| fault == Fault::Wrong && n == FAULTY && before[n].contains_key(&id);
+    let inline = Vec::from_iter(
+        site.data
+            .replicas()
+            .into_keys()
+            .filter(|id| site.row_of(*id) == Some(Row::Inline)),
+    );
+    let planted = |n: usize, id: u64| match copier {
+        // The MetaServer still has the inline content, so it is not lost, and nobody reads its replicas.
+        Copier::Restore => inline.contains(&id),
+        _ => fault == Fault::Wrong && n == FAULTY && before[n].contains_key(&id),
+    };
     if copier == Copier::Restore {
+        for (id, file) in (0..SERVERS).flat_map(|n| site.data.blocks(n)) {
+            if is_parity(id) {
+                std::fs::remove_file(file).unwrap();
+            }
+        }
         // This finds that the blocks are lost.
         doors.run(&["fsck", "--deep"]).await.unwrap_err();
     }

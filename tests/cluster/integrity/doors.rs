@@ -87,6 +87,7 @@ impl Doors {
             "--trusted-proxy",
             "127.0.0.1",
         ]);
+        gateway.arg("--allow-sse-c");
         gateway
             .env("MINFS_ACCESS_KEY", KEY[0])
             .env("MINFS_SECRET_KEY", KEY[1])
@@ -121,6 +122,7 @@ impl Doors {
     }
 
     pub async fn back_up(&self) -> Result<Vec<u8>, String> {
+        std::fs::create_dir(self.local.path().join("backup")).unwrap();
         self.run(&["backup", "create", "--with-content", "./backup"])
             .await
     }

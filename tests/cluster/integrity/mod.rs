@@ -141,15 +141,17 @@ async fn readers_with_wrong_replicas(former: Option<&Path>) {
         read_all(&site, &mut table, fault, &ROWS, wrong == 2).await;
         if wrong == usize::MAX {
             // For all the cluster knows, the metadata are wrong and the replicas are right.
-            let kept = |n: usize| site.data.blocks(n).into_keys().collect::<Vec<_>>();
-            let lost = (0..SERVERS).flat_map(|n| {
-                let kept = kept(n);
-                before[n].keys().filter(move |id| !kept.contains(id))
-            });
-            let lost = Vec::from_iter(lost.filter(|id| site.row_of(**id) != Some(Row::Inline)));
+            let servers = site.client.upkeep().await.unwrap().data_servers;
+            let kept: u64 = servers
+                .iter()
+                .map(|server| server.blocks + server.corrupt_blocks)
+                .sum();
+            let stored: u64 = before.iter().map(|disk| disk.len() as u64).sum();
             table.add(
                 "no last copy is deleted".to_owned(),
-                lost.is_empty().then_some(()).ok_or(format!("{lost:?}")),
+                (kept == stored)
+                    .then_some(())
+                    .ok_or(format!("{kept} of {stored}")),
             );
         }
     }
