@@ -7,6 +7,8 @@
 use std::sync::LazyLock;
 
 use crate::blocks::CHUNK;
+use crate::v1::BlockChecksums;
+use crate::v1::operation::Operation;
 
 /// The polynomial of CRC-32C. As in the checksum itself, the highest bit stands for x^0.
 const POLYNOMIAL: u32 = 0x82F6_3B78;
@@ -74,4 +76,80 @@ pub fn of_parts(checksums: impl IntoIterator<Item = u32>, part: u64, length: u64
 /// sent another range, or if the bytes were damaged on their way.
 pub fn remainder(whole: u32, range: u32, after: u64) -> u32 {
     combined(range, whole, after)
+}
+
+/// Calls `visit` with each list of block checksums in `operation`, and with the right value of its `guard`.
+fn for_each_list(operation: &mut Operation, mut visit: impl FnMut(&mut BlockChecksums, u32)) {
+    let (lists, of_file) = match operation {
+        Operation::Allocate(allocate) => (&mut allocate.block_checksums, None),
+        Operation::Finalize(finalize) => (&mut finalize.block_checksums, finalize.crc32c),
+        Operation::Compose(compose) => (&mut compose.block_checksums, compose.crc32c),
+        Operation::Write(write) => (&mut write.block_checksums, None),
+        _ => return,
+    };
+    for list in lists {
+        let values = [list.first_block, of_file.unwrap_or(0).into()].into_iter();
+        let values = values.chain(list.crc32c.iter().copied().map(u64::from));
+        let guard = xxhash_rust::xxh3::xxh3_64(&Vec::from_iter(values.flat_map(u64::to_le_bytes)));
+        visit(list, guard as u32);
+    }
+}
+
+/// Protects the checksums in `operation` against damage on their way to a MetaServer.
+pub fn protect(operation: &mut Operation) {
+    for_each_list(operation, |list, guard| list.guard = Some(guard));
+}
+
+/// Removes what [`protect`] has added. Returns whether the checksums have arrived intact.
+pub fn unprotect(operation: &mut Operation) -> bool {
+    let mut is_intact = true;
+    for_each_list(operation, |list, guard| {
+        is_intact &= list.guard.take().is_none_or(|sent| sent == guard)
+    });
+    is_intact
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_remainder_ties_a_range_to_its_place_in_the_block() {
+        let block = Vec::from_iter((0..3 * CHUNK + 5).map(|n| (n * n / 7) as u8));
+        let (whole, length) = (crc32c::crc32c(&block), block.len() as u64);
+        assert_eq!(of_chunks(block.chunks(CHUNK).map(crc32c::crc32c), length), whole);
+
+        let of = |block: &[u8], end: usize| {
+            remainder(whole, crc32c::crc32c(&block[end - 100..end]), length - end as u64)
+        };
+        let mut other = block.clone();
+        other[CHUNK - 1] ^= 1;
+        assert_ne!(of(&block, CHUNK), of(&other, CHUNK));
+        assert_ne!(of(&block, CHUNK), of(&block, 2 * CHUNK));
+        assert_eq!(remainder(whole, whole, 0), 0);
+    }
+
+    #[test]
+    fn a_flipped_bit_in_a_protected_checksum_is_noticed() {
+        let list = BlockChecksums {
+            first_block: 5,
+            crc32c: vec![7],
+            guard: None,
+        };
+        let plain = Operation::Finalize(crate::v1::Finalize {
+            crc32c: Some(7),
+            block_checksums: vec![list],
+            ..Default::default()
+        });
+        for (of_block, of_file, of_number) in [(0, 0, 0), (1, 0, 0), (0, 1, 0), (1, 1, 0), (0, 0, 1)] {
+            let mut sent = plain.clone();
+            protect(&mut sent);
+            if let Operation::Finalize(finalize) = &mut sent {
+                finalize.block_checksums[0].crc32c[0] ^= of_block;
+                finalize.block_checksums[0].first_block ^= of_number;
+                finalize.crc32c = Some(7 ^ of_file);
+            }
+            assert_eq!(unprotect(&mut sent), sent == plain);
+        }
+    }
 }

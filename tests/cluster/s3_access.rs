@@ -106,7 +106,9 @@ async fn the_data_servers_of_an_open_cluster_keep_the_blocks_of_a_locked_version
     std::fs::write(&local, &bytes).unwrap();
     put(&servers, local.path(), "/b/file");
 
-    let block = client.locate("/b/file").await.unwrap().blocks.remove(0);
+    let mut block = client.locate("/b/file").await.unwrap().blocks.remove(0);
+    // Otherwise the client refuses the other content before a DataServer sees it.
+    block.crc32c = None;
     let options = TransferOptions {
         pause: Duration::ZERO,
         ..TransferOptions::default()

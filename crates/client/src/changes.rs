@@ -101,8 +101,11 @@ impl Client {
             if count == 0 {
                 return Ok(Vec::new());
             }
-            let operations = operations.into_iter().map(|operation| OperationMessage {
-                operation: Some(operation),
+            let operations = operations.into_iter().map(|mut operation| {
+                minfs_proto::checksum::protect(&mut operation);
+                OperationMessage {
+                    operation: Some(operation),
+                }
             });
             let request = ChangeRequest {
                 operations: operations.collect(),

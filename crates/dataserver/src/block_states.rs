@@ -89,18 +89,36 @@ impl BlockStates {
     /// Returns the records of the blocks that these replicas or shards belong to, in order, or `None` if no MetaServer
     /// answered.
     pub async fn of_all(&self, blocks: &[BlockId]) -> Option<Vec<BlockSize>> {
+        self.ask(blocks, |_| false).await
+    }
+
+    /// Returns the writer's checksum of each of these blocks that is sealed and in use, or `None` if no MetaServer answered.
+    /// A DataServer without TLS in a secured cluster may not ask, so it knows no checksums, like a Go DataServer.
+    pub async fn checksums(&self, blocks: &[BlockId]) -> Option<Vec<Option<u32>>> {
+        let records = self
+            .ask(blocks, |error| matches!(error, Error::Denied(_)))
+            .await?;
+        Some(records.into_iter().map(|record| record.crc32c).collect())
+    }
+
+    /// Asks for the records of `blocks`. An error that `knows_nothing` accepts gives empty records.
+    async fn ask(&self, blocks: &[BlockId], knows_nothing: fn(&Error) -> bool) -> Option<Vec<BlockSize>> {
         let (client, id) = self.client.get()?;
         match client
             .block_sizes_for(id, blocks.iter().map(|block| block.whole().0).collect())
             .await
         {
-            Ok(sizes) => Some(sizes).filter(|sizes| sizes.len() == blocks.len()),
+            Ok(sizes) => {
+                let is_intact = |size: &BlockSize| size.inverted_crc32c == size.crc32c.map(|crc32c| !crc32c);
+                Some(sizes).filter(|sizes| sizes.len() == blocks.len() && sizes.iter().all(is_intact))
+            }
             // An old MetaServer that lacks this call allows overwriting in place, so treat every block as open for
             // writing.
             Err(Error::Server {
                 code: Code::Unimplemented,
                 ..
             }) => Some(vec![BlockSize::default(); blocks.len()]),
+            Err(error) if knows_nothing(&error) => Some(vec![BlockSize::default(); blocks.len()]),
             Err(error) => {
                 log::debug!("the state of {} blocks is unknown: {error}", blocks.len());
                 None

@@ -454,7 +454,7 @@ impl Shared {
     /// Deletes the blocks that the cluster can do without. Returns one result for each, in order.
     async fn delete(&self, orders: Vec<(BlockId, Bytes)>) -> Vec<Result<(), Status>> {
         let blocks = Vec::from_iter(orders.iter().map(|(block, _)| *block));
-        let Some(records) = self.states.of_all(&blocks).await else {
+        let Some(checksums) = self.states.checksums(&blocks).await else {
             return vec![
                 Err(Status::unavailable(
                     "no MetaServer says whether the blocks are in use"
@@ -464,9 +464,9 @@ impl Shared {
         };
         let checks = orders
             .into_iter()
-            .zip(records)
-            .map(|((block, ticket), record)| async move {
-                match record.crc32c {
+            .zip(checksums)
+            .map(|((block, ticket), sealed)| async move {
+                match sealed {
                     Some(_) => self.check_spare(block, ticket).await,
                     None => Ok(()),
                 }
@@ -580,15 +580,10 @@ impl Shared {
             Err(_) => {
                 let known = self
                     .states
-                    .of(number)
+                    .checksums(&[number])
                     .await
                     .ok_or_else(|| Status::unavailable("no MetaServer answers"))?;
-                return fetch::copy(
-                    &self.store,
-                    files,
-                    wanted.as_at_source(files, known.crc32c).await?,
-                )
-                .await;
+                return fetch::copy(&self.store, files, wanted.as_at_source(files, known[0]).await?).await;
             }
         };
         // No checksum of the writer covers parity, so it is computed from verified data instead of being copied.

@@ -4,11 +4,13 @@
 //! Every node runs [`seal`] as a background task, but only the leader does any work. A new leader looks at all blocks
 //! once, and from then on only at new blocks and at those that it could not seal.
 //!
-//! Invariant: a block is sealed only if every one of its replicas or shards states the same checksum. That proves that
-//! they agree, and not that they are what the writer sent, so nothing is concluded from a majority.
+//! Invariant: the checksum of a block's file decides, if it has one (`files`). Otherwise a block is sealed only if every
+//! one of its replicas or shards states the same checksum. Nothing is concluded from a majority.
 
+mod files;
 mod search;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -45,6 +47,9 @@ const THROTTLE: u32 = 3;
 /// A DataServer that does not answer within this time counts as failed.
 const STALL: Duration = Duration::from_secs(5);
 
+/// The maximum number of blocks that one command seals.
+const SEALS: usize = 128;
+
 /// The number of copies that are read back at once.
 const READ_BACKS: usize = 4;
 
@@ -76,6 +81,13 @@ struct Backlog {
     open: Vec<Range<u64>>,
     /// A range that covers all blocks that could not be sealed.
     failed: Option<Range<u64>>,
+    /// The first block that was allocated after this node became the leader. Current writers seal their own blocks, so the
+    /// walk over all files is worth its cost only for older ones.
+    first_new: u64,
+    /// Whether this is the first round. Later ones do not walk for blocks whose DataServers cannot be asked.
+    is_first_round: bool,
+    /// The result of [`Sealer::seal_files`], once it has run in the current round.
+    held: Option<BTreeSet<u64>>,
 }
 
 impl Backlog {
@@ -143,6 +155,11 @@ impl Sealer {
             else {
                 continue;
             };
+            backlog.is_first_round = backlog.next == 0;
+            if backlog.is_first_round {
+                backlog.first_new = counters.next_block;
+            }
+            backlog.held = None;
             let mut ranges = std::mem::take(&mut backlog.open);
             ranges.push(std::mem::replace(&mut backlog.next, counters.next_block)..counters.next_block);
             let retries = retry_at <= Instant::now();
@@ -172,30 +189,36 @@ impl Sealer {
     async fn seal_all(&self, mut blocks: Range<u64>, backlog: &mut Backlog) -> Result<(), StorageError> {
         while !blocks.is_empty() {
             let began = Instant::now();
+            let from = blocks.start;
             let Found {
-                unsealed,
+                mut unsealed,
                 open,
                 out_of_reach,
             } = self.state.read(|view| search(view, &self.tickets, &mut blocks))?;
+            let mut ids = unsealed
+                .iter()
+                .map(|block| block.id)
+                .chain(out_of_reach.iter().copied().filter(|_| backlog.is_first_round));
+            if backlog.held.is_none() && ids.any(|id| id < backlog.first_new) {
+                backlog.held = Some(self.seal_files().await?);
+                blocks.start = from;
+                continue;
+            }
+            let is_held =
+                |block: &mut Block| backlog.held.as_ref().is_some_and(|held| held.contains(&block.id));
+            let held = Vec::from_iter(unsealed.extract_if(.., is_held));
+            held.iter().for_each(|block| backlog.fail(block.id));
             backlog.open.extend(open);
             out_of_reach.into_iter().for_each(|block| backlog.fail(block));
             let agreed = join_all(unsealed.iter().map(|block| self.agreed_checksum(block))).await;
             let mut checksums = Vec::new();
             for (block, agreed) in unsealed.iter().zip(agreed) {
                 match agreed {
-                    Some(crc32c) => checksums.push(BlockChecksums {
-                        first_block: block.id,
-                        crc32c: vec![crc32c],
-                    }),
+                    Some(crc32c) => checksums.push((block.id, crc32c)),
                     None => backlog.fail(block.id),
                 }
             }
-            if !checksums.is_empty()
-                && !matches!(
-                    self.proposer.propose(UpkeepOp::SealBlocks { checksums }).await,
-                    Ok(Ok(_))
-                )
-            {
+            if !self.record(&checksums).await {
                 unsealed.iter().for_each(|block| backlog.fail(block.id));
             }
             if !blocks.is_empty() {
@@ -203,6 +226,25 @@ impl Sealer {
             }
         }
         Ok(())
+    }
+
+    /// Seals these blocks with these checksums. Returns whether that has succeeded.
+    async fn record(&self, blocks: &[(u64, u32)]) -> bool {
+        for blocks in blocks.chunks(SEALS) {
+            let list = |&(first_block, crc32c)| BlockChecksums {
+                first_block,
+                crc32c: vec![crc32c],
+                guard: None,
+            };
+            let checksums = blocks.iter().map(list).collect();
+            if !matches!(
+                self.proposer.propose(UpkeepOp::SealBlocks { checksums }).await,
+                Ok(Ok(_))
+            ) {
+                return false;
+            }
+        }
+        true
     }
 
     async fn agreed_checksum(&self, block: &Block) -> Option<u32> {

@@ -65,7 +65,7 @@ pub(super) fn search(
                 content: content.into(),
                 ..Block::default()
             });
-        } else if can_be_sealed(view, &mut locator, &used, block)? {
+        } else if reach(view, &mut locator, &used, block)? == Reach::All {
             found.unsealed.push(locator.with_shards(&used, block)?);
         } else {
             found.out_of_reach.push(block.0);
@@ -74,22 +74,34 @@ pub(super) fn search(
     Ok(found)
 }
 
-/// Returns whether all DataServers of `block` are healthy, and one of them refuses to overwrite it. Old DataServers let
-/// old clients overwrite a block in place.
-fn can_be_sealed(
+/// The state of the DataServers of a block that is not sealed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reach {
+    /// All of them can be asked.
+    All,
+    /// One of them is not healthy.
+    NotNow,
+    /// All of them are old, and let old clients overwrite the block in place. So it must not be sealed.
+    OnlyOld,
+}
+
+pub(super) fn reach(
     view: &StateView<'_>,
     locator: &mut Locator<'_, '_>,
     used: &UsedRun,
     block: BlockId,
-) -> Result<bool, StorageError> {
-    let mut is_final = false;
+) -> Result<Reach, StorageError> {
+    let (mut is_final, mut are_healthy) = (false, true);
     for holder in replicas_of(view, &used.run, block)? {
-        match locator.server(holder)? {
-            Some(server) if server.status == ServerStatus::Healthy => is_final |= server.assembles,
-            Some(_) | None => return Ok(false),
-        }
+        let server = locator.server(holder)?;
+        is_final |= server.as_ref().is_some_and(|server| server.assembles);
+        are_healthy &= server.is_some_and(|server| server.status == ServerStatus::Healthy);
     }
-    Ok(is_final)
+    Ok(match (is_final, are_healthy) {
+        (false, _) => Reach::OnlyOld,
+        (true, false) => Reach::NotNow,
+        (true, true) => Reach::All,
+    })
 }
 
 /// Returns the address of the DataServer that has made a copy, and what the copy must be. Returns `None` if no file

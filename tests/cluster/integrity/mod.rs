@@ -19,6 +19,7 @@ use futures::future::join_all;
 use minfs_proto::ids::BlockId;
 
 use self::doors::{DOORS, Door, Doors};
+pub use self::site::until_sealed;
 use self::site::{Disks, ROWS, Row, SERVERS, Site};
 use crate::support::cluster::{Setup, shared_turn};
 use crate::support::link::Way;

@@ -1,13 +1,15 @@
 //! Blocks whose writer has sent no checksum, as the Java SDK writes them.
 
+use minfs_client::Operation;
 use minfs_dataserver::testing::{metadata, peer, write};
 use minfs_proto::admin::CheckFilesRequest;
+use minfs_proto::v1::Finalize;
 use tonic::Code;
 
 use super::setup;
-use super::site::{Site, until_sealed};
+use super::site::{SERVERS, Site, until_sealed};
 use crate::support::blocks::{content, read_block};
-use crate::support::cluster::{EVENTUALLY, shared_turn};
+use crate::support::cluster::{EVENTUALLY, Setup, shared_turn};
 use crate::support::link::Way;
 use crate::support::minfs::{done, ended, got, minfs};
 use crate::support::wait::until;
@@ -116,4 +118,76 @@ async fn a_write_fails_if_a_bit_flips_while_a_data_server_forwards_it() {
     assert_eq!(old.send(&bytes).await, Ok(true));
     old.finalize(&bytes).await.unwrap();
     until_sealed(&site.client).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_checksum_of_a_file_of_the_former_release_overrules_its_replicas() {
+    const BLOCK: usize = 100_000;
+    let _turn = shared_turn();
+    let mut site = Site::start(
+        Setup {
+            scheduler: "{ block_size: 100000, fsck_interval: 1s }",
+            ..setup()
+        },
+        None,
+    )
+    .await;
+    // The numbers of the blocks of each file, and of the wrong replicas of its last block.
+    let cases = [(1, 2), (3, 2), (1, 3), (3, 3)];
+    let mut finalizes = Vec::new();
+    for (count, wrong) in cases {
+        let (path, bytes) = (format!("/{count}-{wrong}"), content(1, count * BLOCK));
+        let allocated = site.client.allocate(&path, bytes.len() as u64).await.unwrap();
+        for (index, (block, right)) in allocated.blocks.iter().zip(bytes.chunks(BLOCK)).enumerate() {
+            for (n, addr) in block.locations.iter().enumerate() {
+                let data = if index + 1 == count && n < wrong {
+                    &content(2, BLOCK)
+                } else {
+                    right
+                };
+                assert!(
+                    write(&peer(addr), metadata(block.id, &[addr]), data)
+                        .await
+                        .unwrap()
+                        .success
+                );
+            }
+        }
+        finalizes.push(Operation::Finalize(Finalize {
+            target: Some(path.as_str().into()),
+            inode: allocated.inode,
+            first_block: allocated.blocks[0].id,
+            size: bytes.len() as u64,
+            crc32c: Some(crc32c::crc32c(&bytes)),
+            ..Finalize::default()
+        }));
+    }
+    // As after an upgrade, the blocks are older than the leader, and not sealed.
+    site.stop();
+    for finalize in finalizes {
+        site.client.change(finalize).await.unwrap();
+    }
+    site.cluster.kill(0);
+    site.cluster.start(0);
+    (0..SERVERS).for_each(|n| site.start_data_server(n));
+    site.cluster
+        .logged(0, "does not match its checksum: run `minfs fsck --deep`")
+        .await;
+    let sealed = async |path: &str| {
+        site.client
+            .locate(path)
+            .await
+            .unwrap()
+            .blocks
+            .pop()
+            .unwrap()
+            .crc32c
+    };
+    for (count, wrong) in &cases[..3] {
+        let (path, bytes) = (format!("/{count}-{wrong}"), content(1, count * BLOCK));
+        let found = until("it is sealed", 3 * EVENTUALLY, async || sealed(&path).await).await;
+        assert_eq!(found, crc32c::crc32c(&bytes[bytes.len() - BLOCK..]), "{path}");
+    }
+    assert_eq!(sealed("/3-3").await, None);
+    assert!(got(&site.cluster.servers(), "/3-2") == content(1, 3 * BLOCK));
 }

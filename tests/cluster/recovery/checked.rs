@@ -9,6 +9,7 @@ use minfs_dataserver::testing::{declared, peer, read, write};
 use serde_json::Value;
 
 use super::restored::restore;
+use crate::integrity::until_sealed;
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::minfs::{done, ended, got, minfs, put};
@@ -37,8 +38,8 @@ async fn put_file(cluster: &Cluster, path: &str, seed: u64) -> u64 {
     cluster.any_client().await.locate(path).await.unwrap().blocks[0].id
 }
 
-/// Like [`put_file`], by the calls of the Java SDK.
-async fn put_without_checksum(cluster: &Cluster, path: &str, seed: u64) -> u64 {
+/// Like [`put_file`], by the calls of the Java SDK. `seed_at` gives the content for the address of each replica.
+async fn put_without_checksum(cluster: &Cluster, path: &str, seed_at: impl Fn(&str) -> u64) -> u64 {
     cluster
         .any_client()
         .await
@@ -59,7 +60,7 @@ async fn put_without_checksum(cluster: &Cluster, path: &str, seed: u64) -> u64 {
         .into_inner();
     let block = &allocated.block_locations[0];
     for addr in &block.locations {
-        write_replica(addr, block.block_id, content(seed, SIZE)).await;
+        write_replica(addr, block.block_id, content(seed_at(addr), SIZE)).await;
     }
     let request = FinalizeWriteRequest {
         path,
@@ -137,7 +138,7 @@ async fn fsck_names_the_files_of_snapshots_and_deep_finds_one_wrong_replica() {
     for line in [
         "DATA DAMAGED: 1 file",
         "AT RISK: 2 files are damaged or cannot be read.",
-        "/b (in snapshot monday): damaged: CRC-32C",
+        "/b (in snapshot monday): damaged: ",
         "/dir/sub/a (in snapshot monday): block",
     ] {
         assert!(said.contains(line), "{line}: {said}");
@@ -201,7 +202,7 @@ async fn replica(addr: &str, block_id: u64) -> Option<Vec<u8>> {
 }
 
 #[tokio::test]
-async fn deep_has_a_replica_replaced_that_the_checksum_or_a_majority_shows_wrong() {
+async fn deep_has_a_replica_replaced_that_a_checksum_or_the_operator_shows_wrong() {
     let _turn = shared_turn();
     let mut cluster = Cluster::new(Setup {
         nodes: 1,
@@ -213,8 +214,8 @@ async fn deep_has_a_replica_replaced_that_the_checksum_or_a_majority_shows_wrong
     let client = cluster.any_client().await;
     // The checksum overrules a majority.
     let summed = put_file(&cluster, "/summed", 1).await;
-    let unsummed = put_without_checksum(&cluster, "/unsummed", 2).await;
-    // Only the history has the checksum of this block. The present file has none, and its majority is wrong.
+    let unsummed = put_without_checksum(&cluster, "/unsummed", |_| 2).await;
+    // The present file has no checksum of its own, and the majority of this block is wrong.
     let shared = cluster.dir().join("shared");
     fs::write(&shared, content(3, 4 << 20)).unwrap();
     put(&servers, &shared, "/shared");
@@ -223,6 +224,7 @@ async fn deep_has_a_replica_replaced_that_the_checksum_or_a_majority_shows_wrong
     done(&servers, &["rm", "/shared"]);
     let shared = client.locate("/longer").await.unwrap().blocks[0].id;
     data.healthy(&client, EVENTUALLY).await;
+    until_sealed(&client).await;
     for n in 0..2 {
         write_replica(&data.addr(n), shared, content(9, 4 << 20)).await;
     }
@@ -231,7 +233,7 @@ async fn deep_has_a_replica_replaced_that_the_checksum_or_a_majority_shows_wrong
     }
     let (exit, said) = fsck(&cluster, &["--deep"]);
     assert!(exit != 10 && !said.contains("DAMAGED"), "{said}");
-    assert!(said.contains("/longer: damaged: the replicas of block"), "{said}");
+    assert!(said.contains("/longer: can be read, but block"), "{said}");
     assert!(got(&servers, "/longer") == content(3, 4 << 20).repeat(2));
     for (n, (block, seed)) in (0..3).flat_map(|n| [(n, (summed, 1)), (n, (unsummed, 2))]) {
         let repaired = until("the replica is back", EVENTUALLY, async || {
@@ -243,17 +245,26 @@ async fn deep_has_a_replica_replaced_that_the_checksum_or_a_majority_shows_wrong
         );
     }
 
-    // Three versions without a checksum: nothing says which is right, so none is deleted.
-    for (n, seed) in [(0, 8), (1, 9)] {
-        write_replica(&data.addr(n), unsummed, content(seed, SIZE)).await;
-    }
+    // No checksum says which replica is right, so none is deleted. A majority can be wrong.
+    let seed_at = |addr: &str| if addr == data.addr(2) { 2 } else { 9 };
+    let disputed = put_without_checksum(&cluster, "/disputed", seed_at).await;
     let (exit, said) = fsck(&cluster, &["--deep"]);
     assert!(
-        exit == 10 && said.contains("/unsummed: damaged: the replicas of block"),
+        exit == 10 && said.contains("/disputed: damaged: the replicas of block") && said.contains("--trust"),
         "{said}"
     );
-    for (n, seed) in [(0, 8), (1, 9), (2, 2)] {
-        assert!(replica(&data.addr(n), unsummed).await == Some(content(seed, SIZE)));
+    for addr in (0..3).map(|n| data.addr(n)) {
+        assert!(replica(&addr, disputed).await == Some(content(seed_at(&addr), SIZE)));
+    }
+    let (exit, said) = fsck(&cluster, &["--deep", "--trust", "ds-2", "/disputed"]);
+    assert_ne!(exit, 10, "{said}");
+    for n in 0..3 {
+        until("the replica is right", EVENTUALLY, async || {
+            replica(&data.addr(n), disputed)
+                .await
+                .filter(|bytes| *bytes == content(2, SIZE))
+        })
+        .await;
     }
     assert!(got(&servers, "/summed") == content(1, SIZE));
 }

@@ -133,7 +133,7 @@ async fn meta_servers_of_another_cluster_get_no_reports_and_give_no_orders() {
         .count();
     assert!(heartbeats <= before, "{heartbeats} heartbeats, {before} before");
     // The other cluster has its own block 1, so this one must not be served.
-    assert_eq!(a.read(1).await.unwrap_err().code(), Code::Unavailable);
+    assert_eq!(a.read(1).await.unwrap_err(), Code::Unavailable);
     // When the MetaServers belong to the right cluster again, heartbeats continue.
     drop(other);
     meta.state().cluster_id = "own".to_owned();

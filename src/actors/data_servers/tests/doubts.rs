@@ -34,6 +34,7 @@ async fn leader_with_block(holders: &[u32]) -> Harness {
     apply(
         UpkeepOp::SealBlocks {
             checksums: vec![BlockChecksums {
+                guard: None,
                 first_block: 1,
                 crc32c: vec![7],
             }],

@@ -25,12 +25,18 @@ use crate::unix_ms;
 pub(super) async fn change(
     backend: &Backend,
     call: &Call,
-    request: v1::ChangeRequest,
+    mut request: v1::ChangeRequest,
 ) -> Result<v1::ChangeResponse, Failure> {
     let count = request.operations.len();
     if !(1..=MAX_OPERATIONS).contains(&count) {
         let why = format!("a request must have 1 to {MAX_OPERATIONS} operations, has {count}");
         return Err(Refusal::invalid_argument(why).into());
+    }
+    let mut operations = request.operations.iter_mut().flat_map(|it| &mut it.operation);
+    if !operations.all(minfs_proto::checksum::unprotect) {
+        return Err(Failure::NotReady(
+            "the checksums in the request were damaged on their way",
+        ));
     }
     request.operations.iter().try_for_each(check_clock)?;
     let ops = request.operations.into_iter().map(operation_from_proto);

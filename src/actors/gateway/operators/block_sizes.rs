@@ -83,11 +83,13 @@ fn sizes_of(
         };
         let is_written = state == State::Written;
         let is_foreign = is_written && own_from.is_none_or(|from| block < from.0);
+        let crc32c = checksums
+            .of(view, BlockId(block))?
+            .filter(|_| is_written && !is_foreign);
         Ok(BlockSize {
             is_foreign,
-            crc32c: checksums
-                .of(view, BlockId(block))?
-                .filter(|_| is_written && !is_foreign),
+            crc32c,
+            inverted_crc32c: crc32c.map(|crc32c| !crc32c),
             state: state.into(),
             bytes,
             is_coded,

@@ -13,6 +13,7 @@ use minfs_proto::checksum;
 use minfs_proto::ids::BlockId;
 use minfs_proto::v1::Block;
 use tokio::time::timeout;
+use tonic::Code;
 
 use crate::files::data_servers::{DataServers, ReadFailure};
 
@@ -59,8 +60,8 @@ pub(in crate::files) fn damaged_on_the_way(block: u64, at: u64) -> ReadFailure {
 
 impl DataServers {
     /// Tells the DataServer at `addr` that its answer for `block` has failed the check. It then quarantines a wrong
-    /// replica, and counts the failure for the operator.
-    pub(super) async fn report_mismatch(&self, addr: &str, block: &Block) {
+    /// replica, and counts the failure for the operator. Returns whether it has found the replica wrong.
+    pub(super) async fn report_mismatch(&self, addr: &str, block: &Block) -> bool {
         log::debug!("the answer of {addr} for block {} fails its checksum", block.id);
         self.mark_failed(addr);
         let request = GetChecksumsRequest {
@@ -69,9 +70,10 @@ impl DataServers {
             expected: block.crc32c,
             has_failed: true,
         };
-        if let Ok(mut server) = self.blocks(addr) {
-            // The read goes on elsewhere, whatever the DataServer finds.
-            let _ = timeout(REPORT_TIMEOUT, server.get_checksums(request)).await;
-        }
+        let Ok(mut server) = self.blocks(addr) else {
+            return false;
+        };
+        let answer = timeout(REPORT_TIMEOUT, server.get_checksums(request)).await;
+        matches!(answer, Ok(Err(status)) if status.code() == Code::DataLoss)
     }
 }

@@ -79,16 +79,26 @@ impl Stripe {
         moved: Movement,
     ) -> Result<Bytes, ReadFailure> {
         let size = self.scheme.shard_bytes(self.block.size);
-        // The decoder compares the block with the writer's checksum, so that old DataServers can supply shards, too.
-        let (mut read, mut shard) = (self.read(index, 0..size, None), Vec::with_capacity(size as usize));
-        read.moved = moved;
-        while read.left() > 0 {
-            let data = read.next_of_shard(&self.locations[index], has_others).await?;
-            data.chunks
-                .iter()
-                .for_each(|chunk| shard.extend_from_slice(chunk));
+        let (addr, moved) = (&self.locations[index], &moved);
+        let read_whole = |crc32c| async move {
+            let (mut read, mut shard) = (
+                self.read(index, 0..size, crc32c),
+                Vec::with_capacity(size as usize),
+            );
+            read.moved = moved.clone();
+            while read.left() > 0 {
+                let data = read.next_of_shard(addr, has_others).await?;
+                data.chunks
+                    .iter()
+                    .for_each(|chunk| shard.extend_from_slice(chunk));
+            }
+            Ok(shard.into())
+        };
+        match read_whole(self.block.crc32c).await {
+            // An old DataServer proves nothing, but the decoder compares the block with the writer's checksum.
+            Err(ReadFailure::Unproven) => read_whole(None).await,
+            read => read,
         }
-        Ok(shard.into())
     }
 
     /// Reads enough shards to decode the whole block, and verifies the result against the writer's checksum. The shards

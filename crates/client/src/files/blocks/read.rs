@@ -401,8 +401,10 @@ impl StoredRead {
                     .ticket;
                 read = self.transfer(addr).await;
             }
-            if let Err(ReadFailure::Mismatch(_)) = read {
-                self.files.data_servers.report_mismatch(addr, &self.block).await;
+            if let Err(ReadFailure::Mismatch(why)) = &read
+                && self.files.data_servers.report_mismatch(addr, &self.block).await
+            {
+                return Err(ReadFailure::Corrupt(why.clone()));
             }
             read.inspect(|data| self.wanted.start += data.length)
         })
@@ -534,7 +536,7 @@ impl StoredRead {
         match reads.begin(tls, addr, block, &self.wanted, servers.stall).await {
             Ok(direct) => self.direct = Some(direct),
             Err(NotRead::AskAgain) => (),
-            Err(NotRead::Mismatch) => servers.report_mismatch(addr, block).await,
+            Err(NotRead::Mismatch) => _ = servers.report_mismatch(addr, block).await,
             Err(NotRead::Unavailable(why)) => return Err(ReadFailure::Unavailable(why)),
         }
         Ok(())

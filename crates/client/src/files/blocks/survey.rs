@@ -1,6 +1,8 @@
 //! Asks the replicas or shards of a block for their stored checksums, which reads almost no data. The servers use this
 //! to seal a block, to copy a block that is not sealed, and before they delete a replica.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use minfs_proto::blocks::GetChecksumsRequest;
@@ -107,6 +109,21 @@ impl Files {
                     "no DataServer has block {id}"
                 ))),
             }
+        })
+    }
+
+    /// Returns the different checksums that the replicas or shards of `block` state, or `None` unless all of them answer.
+    #[doc(hidden)]
+    pub fn stated_checksums<'a>(&'a self, block: &'a Block) -> BoxFuture<'a, Option<BTreeSet<u32>>> {
+        Box::pin(async move {
+            let sources = sources(block);
+            let answers = join_all(
+                sources
+                    .iter()
+                    .map(|source| self.data_servers.checksum_of(block, source)),
+            )
+            .await;
+            answers.into_iter().map(Result::ok).collect()
         })
     }
 

@@ -307,6 +307,7 @@ pub(super) async fn send(
 
 pub(super) fn checksum_of(block: &Block, payload: &Payload) -> BlockChecksums {
     BlockChecksums {
+        guard: None,
         first_block: block.id,
         crc32c: vec![payload.crc32c],
     }

@@ -122,6 +122,7 @@ impl Written {
             .iter()
             .skip(self.sealed)
             .map(|allocated| BlockChecksums {
+                guard: None,
                 first_block: allocated.blocks.first().map_or(0, |block| block.id),
                 crc32c: allocated.blocks.iter().map_while(|block| block.crc32c).collect(),
             });

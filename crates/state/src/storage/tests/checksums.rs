@@ -17,6 +17,7 @@ fn of_format(dir: &Path, format: u32) -> Storage {
 
 fn list(first_block: u64, crc32c: impl IntoIterator<Item = u32>) -> Vec<BlockChecksums> {
     vec![BlockChecksums {
+        guard: None,
         first_block,
         crc32c: crc32c.into_iter().collect(),
     }]
