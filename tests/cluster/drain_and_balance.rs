@@ -32,11 +32,15 @@ fn start(data: &mut DataServers, n: usize, more: &[&str]) {
 
 /// Writes `count` files of one block each. Their names begin with `/NAME-`.
 async fn write(cluster: &Cluster, name: &str, count: u64) {
+    write_of_size(cluster, name, count, 10_000).await;
+}
+
+async fn write_of_size(cluster: &Cluster, name: &str, count: u64, size: usize) {
     let (servers, name) = (cluster.servers(), name.to_owned());
     let write = move || {
         let local = tempfile::tempdir().unwrap();
         for n in 0..count {
-            fs::write(local.path().join(format!("{name}-{n}")), content(n, 10_000)).unwrap();
+            fs::write(local.path().join(format!("{name}-{n}")), content(n, size)).unwrap();
         }
         done(&servers, &["sync", local.path().to_str().unwrap(), "minfs:/"]);
     };
@@ -158,7 +162,8 @@ async fn nothing_is_copied_because_of_a_maintenance() {
     let mut data = DataServers::new(cluster.servers(), 5);
     (0..5).for_each(|n| start(&mut data, n, &[]));
     data.alive(&client, 5).await;
-    write(&cluster, "f", 50).await;
+    // Not inline: the leader delivers such content again, to other DataServers, if one stops before it has confirmed it.
+    write_of_size(&cluster, "f", 50, 20_000).await;
     data.healthy(&client, EVENTUALLY).await;
     refused(
         &cluster,

@@ -205,7 +205,9 @@ def run_alone(test):
         try:
             test()
         except BaseException:
-            for log in [*Path().glob("*.log"), *Path().glob("*/minfs.log")]:
+            # A look into a mount whose server has stopped would wait for ever.
+            inner = [Path(name, "minfs.log") for name in os.listdir() if not name.startswith("mnt")]
+            for log in [*Path().glob("*.log"), *filter(Path.exists, inner)]:
                 print(f"--- {log}", *[line for line in log.read_text(errors="replace").splitlines() if " INFO " not in line][-8:], sep="\n")
             raise
         finally:

@@ -459,12 +459,12 @@ fn times_come_from_the_step_and_a_rewrite_keeps_them_with_the_inode() {
 #[test]
 fn the_commands_and_records_of_mounts_do_not_change() {
     let mut rig = Rig::new();
-    for op in [
-        mkdir("/q"),
-        quota("/q", 10),
-        put("/q/a", b"123", &[1]),
-        touch("/b"),
-    ] {
+    // The digests below are those of a file without a checksum.
+    let mut small = put("/q/a", b"123", &[1]);
+    if let Op::Client(ClientOp::Put { checksums, .. }) = &mut small {
+        *checksums = Checksums::default();
+    }
+    for op in [mkdir("/q"), quota("/q", 10), small, touch("/b")] {
         rig.ok(op);
     }
     let (session, a, b) = (rig.open_session(), rig.handle("/q/a"), rig.handle("/b"));
