@@ -1,8 +1,10 @@
 //! Reads all blocks regularly at a low rate, to find silent corruption while good replicas still exist.
 //!
 //! `DataServer` starts this task, and the block reader quarantines any damaged block. A replica can also be wrong
-//! but consistent in itself, so `checker` compares each one with the metadata. A pass over a large disk takes weeks, so its progress is saved in `<data dir>/scrub`. That file is not flushed: if it is lost, the pass simply
-//! starts again.
+//! but consistent in itself, so `checker` compares each one with the metadata.
+//!
+//! A pass over a large disk takes weeks, so its progress is saved in `<data dir>/scrub`. That file is not flushed: if it
+//! is lost, the pass simply starts again.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;

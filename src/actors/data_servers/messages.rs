@@ -185,8 +185,8 @@ pub enum HeartbeatError {
     /// The request is not allowed, for the reason in the `Refusal`.
     #[error("{0}")]
     Refused(Refusal),
-    /// The heartbeat comes from a process that this leader does not know, and that may run on a clone of the directory.
-    /// The gateway probes its address, and sends the heartbeat again.
+    /// This leader does not know the process that sent the heartbeat. It may be a clone of a running DataServer, so the
+    /// gateway first checks who answers at its address, and then passes the heartbeat on again.
     #[error("the DataServer is not known yet")]
     NewProcess(Box<HeartbeatReceived>),
 }

@@ -159,7 +159,8 @@ async fn readers_with_wrong_replicas(former: Option<&Path>) {
     table.check();
 }
 
-/// Returns the replicas and shards in `disks` that differ from another one with their number, there or in `right`.
+/// Returns the DataServer and the id of each replica or shard in `disks` that has wrong bytes. The right bytes are those
+/// in `right`. For an id that `right` lacks, they are those on the first disk that has the id.
 fn differing(disks: &Disks, right: &Disks) -> Vec<(usize, u64)> {
     let mut found = Vec::new();
     for (n, disk) in disks.iter().enumerate() {

@@ -166,7 +166,7 @@ impl BackupLocation {
     /// Fails if the index cannot be read.
     pub async fn lacking_blocks(&self, manifest: &Manifest) -> Result<Vec<u64>> {
         let mut entries = self.index(manifest).await?.entries;
-        // The metadata themselves hold inline content that no DataServer had yet.
+        // An inline block is not lacking: its content is in the backup's metadata.
         entries.retain(|entry| entry.bundle == NO_BUNDLE && !StoredBlocks::is_inline(entry.block.written_ms));
         Ok(entries.into_iter().map(|entry| entry.block.id).collect())
     }

@@ -20,7 +20,8 @@ use crate::files::data_servers::{DataServers, ReadFailure};
 /// How long a reader waits while a DataServer checks a replica whose answer has failed.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns whether `range` of the stored replica or shard `block` is the whole block, so that it needs no remainder.
+/// Returns whether `block` is a replica, and `range` covers all of it. A reader can compare such bytes directly with the
+/// writer's checksum.
 pub(in crate::files) fn is_whole_block(block: &Block, range: &Range<u64>) -> bool {
     *range == (0..block.size) && BlockId(block.id).shard().is_none()
 }

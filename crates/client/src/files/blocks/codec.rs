@@ -141,7 +141,7 @@ fn mutable(parts: &mut [Vec<u8>]) -> Vec<&mut [u8]> {
 }
 
 /// Reconstructs a block of `size` bytes from `shards`, which is indexed by shard number. Returns `None` if too few
-/// shards are intact and consistent with each other, and with the writer's checksum `crc32c` if that is known.
+/// shards are intact and consistent with each other. If the writer's checksum `crc32c` is given, the block must match it.
 pub(in crate::files) fn decode(
     scheme: Scheme,
     size: u64,

@@ -95,7 +95,8 @@ impl Stripe {
             Ok(shard.into())
         };
         match read_whole(self.block.crc32c).await {
-            // An old DataServer proves nothing, but the decoder compares the block with the writer's checksum.
+            // An old DataServer sends no remainder, so its shard cannot be checked alone. That is safe, because the
+            // decoder compares the whole block with the writer's checksum.
             Err(ReadFailure::Unproven) => read_whole(None).await,
             read => read,
         }

@@ -152,8 +152,8 @@ impl Files {
         })
     }
 
-    /// Returns the length of the replica or shard `block.id` at `addr`, and the checksum of its block according to that
-    /// DataServer.
+    /// Asks the DataServer at `addr` about its replica or shard `block.id`. Returns its length, and the checksum of the
+    /// whole block that is stored with it.
     ///
     /// # Errors
     /// Returns `NOT_FOUND` for a missing replica, `DATA_LOSS` for a damaged one, and otherwise `UNAVAILABLE`.

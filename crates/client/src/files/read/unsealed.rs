@@ -2,8 +2,8 @@
 //! file.
 //!
 //! The metadata hold no checksum of such a block, so only the checksum of the whole file can tell which replica is
-//! right. Each combination of choices is therefore a *candidate* for the file's content, with a hash of its own. For a
-//! CRC-32C, extending a candidate is arithmetic and reads nothing again.
+//! right. Each combination of choices is therefore a *candidate* for the file's content, with a hash of its own. Each
+//! replica is read only once, however many candidates there are.
 //!
 //! The number of combinations doubles with each block, so only the candidates that blame the fewest DataServers are
 //! kept. Wrong replicas usually have a common cause.

@@ -67,7 +67,8 @@ fn update<T: Tables>(
     Ok(())
 }
 
-/// Records the checksums in `list` that are for blocks of `used`. Those of a written block never change.
+/// Records the checksums in `list`, as far as their blocks belong to the run `used`. A block whose write has ended keeps
+/// the checksum that it already has.
 fn seal_in<T: Tables>(tables: &mut T, list: &BlockChecksums, used: &UsedRun) -> Result<(), T::Error> {
     let first = list.first_block;
     let end = first
