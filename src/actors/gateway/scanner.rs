@@ -8,10 +8,12 @@
 //! Invariants: the scans of one tenant occupy a shared thread for only a few milliseconds at a time, and never take all
 //! slots. No scan runs beyond its request's deadline.
 
+use std::any::Any;
 use std::sync::Arc;
 use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use minfs_daemon::connections::{Exhausted, Keyed, Tenant};
 use minfs_leases::Need;
 use minfs_proto::ids::InodeId;
@@ -56,6 +58,15 @@ const UNTIL_DELIVERED: Duration = Duration::from_millis(20);
 
 /// The name of the scanner in messages.
 const SCANNER: &str = "the reader of the state";
+
+/// The result of a scan, without its type. The code that schedules scans is thus compiled once, and not for each scan.
+type Found = Box<dyn Any + Send>;
+type Scan = Box<dyn Fn(&StateView<'_>) -> Result<Found, ScanError> + Send + Sync>;
+type LargeScan = Box<dyn FnOnce(&StateView<'_>) -> Result<Found, ScanError> + Send>;
+
+fn typed<T: 'static>(found: Found) -> T {
+    *found.downcast().expect("the scan has returned this type")
+}
 
 /// Why a scan has no result.
 pub(super) enum ScanError {
@@ -140,6 +151,12 @@ impl Scanner {
         call: &Call,
         scan: impl Fn(&StateView<'_>) -> Result<T, ScanError> + Send + Sync + 'static,
     ) -> Result<T, Failure> {
+        self.run(call, Box::new(move |view| Ok(Box::new(scan(view)?))))
+            .await
+            .map(typed)
+    }
+
+    async fn run(&self, call: &Call, scan: Scan) -> Result<Found, Failure> {
         loop {
             match self.scan_small(call, &scan).await {
                 Err(ScanError::OverBudget) => break,
@@ -155,7 +172,7 @@ impl Scanner {
         Box::pin(async move {
             match self.scan_medium(call, &scan).await? {
                 Some(found) => Ok(found),
-                None => self.scan_large(call, scan).await,
+                None => self.run_large(call, Box::new(scan)).await,
             }
         })
         .await
@@ -209,6 +226,12 @@ impl Scanner {
         call: &Call,
         scan: impl FnOnce(&StateView<'_>) -> Result<T, ScanError> + Send + 'static,
     ) -> Result<T, Failure> {
+        let running: BoxFuture<'_, _> =
+            Box::pin(self.run_large(call, Box::new(move |view| Ok(Box::new(scan(view)?)))));
+        running.await.map(typed)
+    }
+
+    async fn run_large(&self, call: &Call, scan: LargeScan) -> Result<Found, Failure> {
         let _waiting = call.waits.begin(Wait::Scan);
         let (state, slots, session) = (self.state.clone(), self.large.clone(), call.session);
         let own = self
