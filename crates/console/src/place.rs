@@ -101,7 +101,10 @@ impl PageLocation {
 
     /// Returns a plan that restores this path to its state at this moment.
     pub(crate) fn restore(&self, client: &Client, mode: Mode) -> Plan<'static> {
-        Plan::new(&client.at(self.at), self.path.as_str(), self.path.as_str(), mode)
+        let mut plan = Plan::new(&client.at(self.at), self.path.as_str(), self.path.as_str(), mode);
+        // A browser waits for the answer, so a large restore reads only the first of its versions.
+        plan.verify_for = std::time::Duration::from_secs(20);
+        plan
     }
 
     /// Returns the entry at this path and moment, and fails if there is none. A symbolic link is not followed.

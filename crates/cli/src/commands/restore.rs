@@ -1,7 +1,9 @@
 //! `minfs restore`: restores a deleted entry, or an earlier state of a path, from the history.
 
+use std::time::Duration;
+
 use clap::Args;
-use minfs_client::tree::{Action, Mode, Plan, Step, Summary, is_folder};
+use minfs_client::tree::{Action, Mode, Plan, Step, Summary, is_folder, undo};
 use minfs_client::{Client, Error, Moment};
 use minfs_s3::exposure::{Exposure, has_other_access};
 use serde_json::json;
@@ -11,12 +13,12 @@ use crate::shared::failure::{Exit, Failure};
 use crate::shared::held_moment::HeldMoment;
 use crate::shared::moment::At;
 use crate::shared::output::{Output, print_error, printable};
-use crate::shared::paths::{clean, target};
+use crate::shared::paths::clean;
 
 /// Restore deleted files or earlier versions (point-in-time restore)
 ///
 /// Without --at, the command atomically restores the file or directory tree that was most recently deleted at PATH. If
-/// a file exists at PATH, it restores that file's previous version. With --at, the command restores PATH as it was at
+/// a file exists at PATH, it restores that file's previous content. With --at, the command restores PATH as it was at
 /// that time, without copying any data. To restore over an existing directory, add --in-place. A restore does not erase
 /// any history, so you can undo it with another restore.
 #[derive(Debug, Args)]
@@ -37,6 +39,9 @@ pub(crate) struct Restore {
     /// is restored in its place
     #[arg(long, requires = "in_place")]
     stand_ins: bool,
+    /// Do not read a version before it replaces a file. This is faster, but a damaged version may replace a good file
+    #[arg(long)]
+    no_verify: bool,
     /// Only show what would change, and what would become public through S3
     #[arg(short = 'n', long, requires = "at")]
     dry_run: bool,
@@ -52,13 +57,11 @@ impl Restore {
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let typed = self.to.as_ref().unwrap_or(&self.path);
         let (from, to, root) = (clean(&self.path)?, clean(typed)?, clean(&self.root)?);
-        let (then, is_done) = match self.at.is_given() {
-            true => (self.at.client(client).await?, false),
-            false => {
-                let place = self.to.as_ref().map(|to| target(to)).transpose()?;
-                let restored = client.restore(&from, place).await?;
-                (client.at(Moment::of_change(restored.at)), restored.complete)
-            }
+        let (then, is_done, has_same_content) = if self.at.is_given() {
+            (self.at.client(client).await?, false, false)
+        } else {
+            let undone = undo(client, &from, Some(&to), !self.no_verify).await?;
+            (client.at(undone.at), undone.is_complete, undone.has_same_content)
         };
         let (mut exposure, mut changes) = (Exposure::default(), Vec::new());
         let mut without_quota = Vec::new();
@@ -114,7 +117,7 @@ impl Restore {
             ..
         } = summary;
         let mut document = json!({
-            "restored": typed, "at": at, "dry_run": self.dry_run,
+            "restored": typed, "at": at, "dry_run": self.dry_run, "same_content": has_same_content,
             "failed": Vec::from_iter(failures.iter().map(|(path, failure)| Problem::new(path.to_string(), failure))),
             "brought_back": created, "reverted": replaced, "deleted": deleted, "skipped": summary.skipped,
             "public": Vec::from_iter(public), "more_public": exposure.others, "without_versions": summary.without_versions,
@@ -145,6 +148,11 @@ impl Restore {
                     .map(|(path, failure)| format!("{path}: {failure}")),
             );
             warnings.for_each(|warning| print_error(&printable(&warning)));
+            if has_same_content {
+                print_error(&printable(&format!(
+                    "{typed}: the content is unchanged, because the history has no other content of this file"
+                )));
+            }
         }
         let counts = format!("{created} to bring back, {replaced} to revert, {deleted} to delete");
         match (self.dry_run, failures.is_empty()) {
@@ -188,7 +196,10 @@ impl Restore {
                 merges: false,
             },
         };
-        let plan = Plan::new(then, from, to, mode);
+        let mut plan = Plan::new(then, from, to, mode);
+        if !self.no_verify {
+            plan.verify_for = Duration::MAX;
+        }
         let summary = match (self.dry_run, is_tree) {
             (true, _) => plan.preview(observe).await?,
             (false, false) => plan.apply(observe).await?,

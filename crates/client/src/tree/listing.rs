@@ -93,6 +93,15 @@ pub(super) fn has_lost_object(then: &Node, now: &Node) -> bool {
     !then.extended.contains_key(IMPLICIT) && now.extended.contains_key(IMPLICIT)
 }
 
+/// Returns whether the metadata prove that two files have the same content. An equal size and time do not.
+pub(super) fn has_same_bytes(then: &Node, now: &Node) -> bool {
+    then.size == now.size
+        && (then.size == 0
+            || (then.inode, then.version) == (now.inode, now.version)
+            || !then.md5.is_empty() && then.md5 == now.md5
+            || then.content_id != 0 && then.content_id == now.content_id)
+}
+
 fn is_same(then: &Node, now: &Node) -> bool {
     let access = |node: &Node| (node.kind, node.mode, node.uid, node.gid);
     if is_folder(then) {
@@ -100,13 +109,11 @@ fn is_same(then: &Node, now: &Node) -> bool {
             && own_attributes(then).eq(own_attributes(now))
             && !has_lost_object(then, now);
     }
-    // An equal size and time do not prove equal bytes.
-    let has_same_bytes = then.size == 0
-        || (then.inode, then.version) == (now.inode, now.version)
-        || !then.md5.is_empty() && then.md5 == now.md5
-        || then.content_id != 0 && then.content_id == now.content_id;
     let rest = |node: &Node| (access(node), node.size, node.mtime_ms, node.special, node.device);
-    has_same_bytes && rest(then) == rest(now) && then.link_to == now.link_to && then.extended == now.extended
+    has_same_bytes(then, now)
+        && rest(then) == rest(now)
+        && then.link_to == now.link_to
+        && then.extended == now.extended
 }
 
 /// One of the two sides of a [`Listing`]: reads the entries of a directory at one moment, page by page.

@@ -53,7 +53,9 @@
 //! ```
 
 mod listing;
+mod readable;
 mod run;
+mod undo;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,6 +65,7 @@ use minfs_proto::v1::{Copy, Delete, SetAttributes};
 
 pub use self::listing::{Listing, Next, Pair, Since, is_folder};
 use self::listing::{has_lost_object, own_attributes};
+pub use self::undo::{Undone, undo};
 use crate::{AttributeChange, Client, Error, Kind, Moment, Operation, Result, Target};
 
 /// The name prefix of temporary snapshots, which keep the source moment readable while a plan runs.
@@ -204,6 +207,16 @@ impl Step {
         std::iter::successors(Some(self), |step| step.above.as_deref())
     }
 
+    /// Returns whether an existing file is replaced by a file that has content.
+    fn replaces_content(&self) -> bool {
+        let Pair::Both(then, now) = &self.pair else {
+            return false;
+        };
+        self.action == Action::Replace
+            && (then.kind(), now.kind()) == (Kind::File, Kind::File)
+            && then.size > 0
+    }
+
     /// Returns whether a directory replaces a non-directory, or the other way round.
     fn changes_kind(&self) -> bool {
         matches!(&self.pair, Pair::Both(then, now) if is_folder(then) != is_folder(now))
@@ -278,6 +291,9 @@ pub struct Plan<'a> {
     /// Whether a preview checks rights and quotas by sending its first changes in a request that the servers always
     /// roll back.
     pub tries: bool,
+    /// For how long [`Self::apply`] reads each version before it restores that version over a file. A version that cannot
+    /// be read then replaces no readable file. The default is zero, and [`Duration::MAX`] reads all of them.
+    pub verify_for: Duration,
     client: Client,
     from: TreePath,
     to: TreePath,
@@ -293,6 +309,7 @@ impl Plan<'_> {
             includes: &|_| true,
             time_limit: None,
             tries: true,
+            verify_for: Duration::ZERO,
             client: source.clone(),
             from: from.into(),
             to: to.into(),

@@ -17,9 +17,11 @@ use minfs_proto::object_keys::{IMPLICIT, RESTORING, UPLOADS, VERSIONING};
 use minfs_proto::v1::{Change, ConfigureBucket, Copy, Delete, Require, Restored, SetAttributes};
 use tokio::time::Instant;
 
+use super::readable::check_replacement;
 use super::{
     Action, Listing, Mode, Next, Pair, Plan, Step, Summary, TEMPORARY_SNAPSHOT, TreePath, is_folder,
 };
+use crate::files::{Files, TransferOptions};
 use crate::{
     AttributeChange, Client, Error, Kind, MAX_OPERATIONS, Moment, Operation, Outcome, Reason, Result, Target,
 };
@@ -27,6 +29,8 @@ use crate::{
 /// The maximum number of concurrent directory listings. `REQUESTS` is the maximum number of concurrent change requests.
 const LISTS: usize = 16;
 const REQUESTS: usize = 8;
+/// The maximum number of versions that are read at once. See [`Plan::verify_for`].
+const READS: usize = 16;
 /// The maximum number of directories whose modification times are read at once.
 const TIMES: usize = 128;
 /// Listing pauses while at least this many changes are waiting to be sent.
@@ -44,6 +48,7 @@ struct Folder {
 
 enum Event {
     Listed(Box<Folder>, Result<Vec<Pair>>),
+    Verified(Box<Step>, Result<()>),
     Changed(Vec<Step>, Result<Vec<Result<Outcome>>>),
 }
 
@@ -57,6 +62,8 @@ struct Run<'p> {
     /// sorts it into the order in which `Plan::apply` would send it.
     trial: Option<Vec<(u8, Operation)>>,
     folders: Vec<Folder>,
+    /// The steps whose versions must be read before they are sent.
+    unverified: Vec<Step>,
     /// The steps that are ready to be sent, because their parent directories exist.
     waiting: Vec<Step>,
     /// The destructive steps, which wait until all other steps are done. The first list has the replacements of a
@@ -116,6 +123,7 @@ async fn run_noting(plan: &Plan<'_>, is_preview: bool, noted: UnboundedSender<St
         trial: is_preview.then(Vec::new),
         folders: Vec::new(),
         waiting: Vec::new(),
+        unverified: Vec::new(),
         later: Default::default(),
         times: Vec::new(),
         closed: Vec::new(),
@@ -243,10 +251,34 @@ impl Run<'_> {
             .map(|limit| Instant::now() + limit);
         let mut running: FuturesUnordered<BoxFuture<'static, Event>> = FuturesUnordered::new();
         let (mut lists, mut requests) = (0, 0);
+        let files = Files::new(self.present.clone(), TransferOptions::default());
+        let began = Instant::now();
+        let mut reads = 0;
         loop {
+            let time_left = self.plan.verify_for.saturating_sub(began.elapsed());
+            if time_left.is_zero() {
+                self.waiting.append(&mut self.unverified);
+            }
+            while !self.is_stopped
+                && reads < READS
+                && let Some(step) = self.unverified.pop()
+            {
+                reads += 1;
+                let read = check_replacement(
+                    files.clone(),
+                    step.from.target.clone(),
+                    self.source.moment(),
+                    step.to.target.clone(),
+                );
+                let read = tokio::time::timeout(time_left, read);
+                running.push(
+                    read.map(|read| Event::Verified(Box::new(step), read.unwrap_or(Ok(()))))
+                        .boxed(),
+                );
+            }
             while !self.is_stopped
                 && lists < LISTS
-                && self.waiting.len() < MOST_WAITING
+                && self.waiting.len() + self.unverified.len() < MOST_WAITING
                 && let Some(folder) = self.folders.pop()
             {
                 lists += 1;
@@ -279,6 +311,13 @@ impl Run<'_> {
                     match pairs {
                         Ok(pairs) => self.listed(*folder, pairs).await,
                         Err(error) => self.fail(&folder.from, error),
+                    }
+                }
+                Some(Event::Verified(step, read)) => {
+                    reads -= 1;
+                    match read {
+                        Ok(()) => self.waiting.push(*step),
+                        Err(error) => self.fail(&step.from, error),
                     }
                 }
                 Some(Event::Changed(steps, results)) => {
@@ -326,6 +365,7 @@ impl Run<'_> {
             _ if self.trial.is_some() => self.done(step, restored.map(Outcome::Restored)),
             Action::Delete if step.undeleted.is_none() => self.later[1].push(step),
             _ if step.changes_kind() => self.later[0].push(step),
+            _ if step.replaces_content() => self.unverified.push(step),
             Action::Create | Action::Replace | Action::Delete => self.waiting.push(step),
         }
     }

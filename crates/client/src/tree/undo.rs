@@ -1,0 +1,202 @@
+//! Undoes the last save or the deletion at a path, without being told a moment. `minfs restore` calls [`undo`].
+//!
+//! One save is many changes. A program may rename the old file away, create an empty one, fill it, and set its
+//! attributes. So the version to bring back is not the previous one, but the newest one with other content.
+
+use futures::future::BoxFuture;
+use minfs_proto::v1::{Change, Copy, Require, Version};
+
+use super::listing::has_same_bytes;
+use super::readable::check_replacement;
+use crate::files::{Files, TransferError, TransferOptions};
+use crate::{Client, Error, Kind, Moment, Node, Operation, Result, Target};
+
+/// An empty file that was changed again within this many milliseconds was only a step of a save.
+const SAVE_MS: i64 = 10_000;
+
+/// The number of versions that are fetched at first.
+const FIRST_VERSIONS: u32 = 16;
+
+/// Two versions are compared in parts of this many bytes.
+const PART: usize = 4 << 20;
+
+/// What [`undo`] has done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Undone {
+    /// The moment whose state comes back.
+    pub at: Moment,
+    /// Whether nothing is left to do. Otherwise the caller must apply a [`Plan`](super::Plan) for the moment `at`.
+    pub is_complete: bool,
+    /// Whether the history has no other content of the file, so that only its attributes were restored.
+    pub has_same_content: bool,
+}
+
+/// Brings back the previous content of the file at the normalized path `from`, or the entry that was last deleted there.
+/// It is put at `to`, or else in its old place. The right to write is enough.
+///
+/// With `verifies`, a version replaces a readable file only after it has been read completely.
+///
+/// # Errors
+/// Returns [`Error::NotFound`] if the history has nothing to bring back, [`Error::AlreadyExists`] if the place is taken,
+/// and [`Error::FailedPrecondition`] if the version cannot be read, or the file changes meanwhile.
+pub fn undo<'a>(
+    client: &'a Client,
+    from: &'a str,
+    to: Option<&'a str>,
+    verifies: bool,
+) -> BoxFuture<'a, Result<Undone>> {
+    Box::pin(async move {
+        let to = to.unwrap_or(from);
+        let is_file = matches!(client.find(from).await, Ok(Some(node)) if node.kind() == Kind::File);
+        if is_file && let Some(undone) = undo_save(client, from, to, verifies).await? {
+            return Ok(undone);
+        }
+        let (at, is_complete) = match client.restore(from, Some(to.into())).await {
+            Ok(restored) => (Moment::of_change(restored.at), restored.complete),
+            // Only an administrator may search all that was ever deleted. Others restore what they can read.
+            Err(Error::Denied(_)) => {
+                let at = last_seen(client, from).await?;
+                if client
+                    .find(to)
+                    .await?
+                    .is_some_and(|there| from != to || there.kind() == Kind::Directory)
+                {
+                    return Err(Error::AlreadyExists(format!("already exists: {to}")));
+                }
+                (at, false)
+            }
+            Err(error) => return Err(error),
+        };
+        Ok(Undone {
+            at,
+            is_complete,
+            has_same_content: false,
+        })
+    })
+}
+
+/// Restores the previous content of an existing file. Returns `None` unless the name was a file before, too.
+async fn undo_save(client: &Client, from: &str, to: &str, verifies: bool) -> Result<Option<Undone>> {
+    let Some((parent, name)) = from.rsplit_once('/') else {
+        return Ok(None);
+    };
+    // The inode finds the directory in the past even if it has been renamed. A user may lack the right to look it up.
+    let file = match client.stat(&format!("{parent}/")).await {
+        Ok(directory) => Target {
+            directory: directory.inode,
+            path: name.to_owned(),
+        },
+        Err(Error::Denied(_)) => from.into(),
+        Err(error) => return Err(error),
+    };
+    let history = client.recent_history(from.into(), FIRST_VERSIONS, |versions| {
+        split(versions).is_none_or(|(now, earlier)| earlier.iter().any(|(then, _)| surely_differs(then, now)))
+    });
+    let history = history.await?;
+    let Some((now, earlier)) = split(&history) else {
+        return Ok(None);
+    };
+    let files = Files::new(client.clone(), TransferOptions::default());
+    let mut found = earlier.first().map(|&(then, at)| (then, at, true));
+    for &(then, at) in &earlier {
+        // A version that cannot be compared counts as different, and is then refused if it cannot be read.
+        if surely_differs(then, now)
+            || !(has_same_bytes(then, now) || are_equal(&files, &file, at).await.unwrap_or(false))
+        {
+            found = Some((then, at, false));
+            break;
+        }
+    }
+    let Some((_, at, has_same_content)) = found.filter(|(then, ..)| then.kind() == Kind::File) else {
+        return Ok(None);
+    };
+    let is_in_place = from == to;
+    if is_in_place && verifies {
+        check_replacement(files, file.clone(), at, to.into()).await?;
+    }
+    let unchanged = Require {
+        target: Some(from.into()),
+        version: now.version,
+    };
+    let copy = Copy {
+        from: Some(file),
+        at: at.number(),
+        to: Some(to.into()),
+        replace: is_in_place,
+        restores: is_in_place,
+        undeletes: false,
+    };
+    client
+        .change_all(vec![Operation::Require(unchanged), Operation::Copy(copy)])
+        .await?;
+    Ok(Some(Undone {
+        at,
+        is_complete: true,
+        has_same_content,
+    }))
+}
+
+/// Splits a history into the present entry and the finished saves before it, newest first, each with its last moment.
+fn split(history: &[Version]) -> Option<(&Node, Vec<(&Node, Moment)>)> {
+    let (present, past) = history.split_last().filter(|(present, _)| present.until == 0)?;
+    let mut saves = Vec::new();
+    for version in past.iter().rev().filter(|version| !version.is_interim) {
+        let node = version.node.as_ref()?;
+        let last = Moment::of_change(version.until - 1);
+        let lasted_ms = last.unix_ms() - Moment::of_change(node.version).unix_ms();
+        let was_changed = matches!(version.ended_by(), Change::Replaced | Change::Modified);
+        let is_step = node.kind() == Kind::File && node.size == 0 && was_changed && lasted_ms < SAVE_MS;
+        if !is_step {
+            saves.push((node, last));
+        }
+    }
+    Some((present.node.as_ref()?, saves))
+}
+
+/// Returns whether the metadata alone show that two entries have different content.
+fn surely_differs(then: &Node, now: &Node) -> bool {
+    (then.kind, then.size) != (now.kind, now.size)
+        || then.crc32c.zip(now.crc32c).is_some_and(|(then, now)| then != now)
+        || !then.md5.is_empty() && !now.md5.is_empty() && !then.md5.eq_ignore_ascii_case(&now.md5)
+}
+
+/// Compares the bytes that `file` had at the moment `at` with its present bytes.
+async fn are_equal(files: &Files, file: &Target, at: Moment) -> std::result::Result<bool, TransferError> {
+    let then = files
+        .with_client(files.client().at(at))
+        .open_paged(file.clone())
+        .await?;
+    let now = files.open_paged(file.clone()).await?;
+    for offset in (0..now.node().size).step_by(PART) {
+        if then.read_at(offset, PART).await? != now.read_at(offset, PART).await? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Returns the last moment at which an earlier entry was at `path`. It may have gone with a directory above it.
+async fn last_seen(client: &Client, path: &str) -> Result<Moment> {
+    let ancestors = path
+        .rmatch_indices('/')
+        .map(|(end, _)| &path[..end])
+        .filter(|above| !above.is_empty());
+    for name in [path].into_iter().chain(ancestors) {
+        let versions = match client.newest_versions(name, FIRST_VERSIONS).await {
+            Err(Error::NotFound(_)) => continue,
+            Err(Error::Denied(_)) if name != path => break,
+            versions => versions?,
+        };
+        let has_gone = |it: &&Version| {
+            it.until > 0 && !it.is_interim && (name == path || it.ended_by() != Change::Modified)
+        };
+        for version in versions.iter().rev().filter(has_gone) {
+            let at = Moment::of_change(version.until - 1);
+            if client.at(at).find(path).await?.is_some() {
+                return Ok(at);
+            }
+        }
+    }
+    Err(Error::NotFound(format!("nothing was deleted: {path}")))
+}
