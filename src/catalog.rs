@@ -22,7 +22,7 @@ use crate::domain::blocks::pieces::runs_of_file;
 use crate::domain::history::kept_files::{self, Position, Walk};
 use crate::domain::history::past::children_at;
 use crate::domain::state::Checksums;
-use crate::domain::state::{self, Entry, EntryKind, Special, Stamp};
+use crate::domain::state::{self, Entry, EntryKind, Seal, Special, Stamp};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::walk::{LastLink, find};
 use crate::encoding::OtherFormat;
@@ -167,8 +167,13 @@ fn wrong_blocks(view: &StateView<'_>, stored: &dyn Fn(u64) -> Option<u32>) -> St
     {
         for block in runs.iter().flat_map(|used| used.run.blocks()) {
             if let Some(stored) = stored(block.0) {
-                let sealed = checksums.of(view, block)?;
-                wrong.extend(sealed.filter(|sealed| *sealed != stored).map(|_| block.0));
+                let is_wrong = match checksums.seal_of(view, block)? {
+                    Seal::Unsealed => false,
+                    // An earlier backup may have copied any of the replicas.
+                    Seal::Disputed => true,
+                    Seal::Sealed(sealed) => sealed != stored,
+                };
+                wrong.extend(is_wrong.then_some(block.0));
             }
             next = BlockId(block.0 + 1);
         }

@@ -166,6 +166,7 @@ fn start_sealer(
 ) {
     let neighbours = SealerNeighbours {
         propose: raft_node.clone().recipient(),
+        reports: data_servers.clone().recipient(),
         unchecked: data_servers.clone().recipient(),
         checked: data_servers.clone().recipient(),
     };

@@ -17,6 +17,7 @@ impl FileCounts {
             bytes,
             unreported,
             unsealed_blocks,
+            disputed_blocks,
         } = page;
         for (sum, more) in [
             (&mut self.files, files),
@@ -30,6 +31,7 @@ impl FileCounts {
             (&mut self.bytes, bytes),
             (&mut self.unreported, unreported),
             (&mut self.unsealed_blocks, unsealed_blocks),
+            (&mut self.disputed_blocks, disputed_blocks),
         ] {
             *sum = sum.saturating_add(*more);
         }

@@ -146,6 +146,7 @@ calls! {
     Write add_key(admin::AddKeyRequest) -> admin::AddKeyResponse = AddKey;
     Read get_key(admin::GetKeyRequest) -> admin::GetKeyResponse = GetKey;
     Read locate_blocks(admin::LocateBlocksRequest) -> admin::LocateBlocksResponse = LocateBlocks;
+    Read seal_block(admin::SealBlockRequest) -> admin::SealBlockResponse = SealBlock;
     Read discard_replica(admin::DiscardReplicaRequest) -> admin::DiscardReplicaResponse = DiscardReplica;
     Read place_lost_blocks(admin::PlaceLostBlocksRequest) -> admin::PlaceLostBlocksResponse = PlaceLostBlocks;
     Read list_mounts(admin::ListMountsRequest) -> admin::ListMountsResponse = ListMounts;

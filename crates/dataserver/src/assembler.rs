@@ -317,7 +317,7 @@ fn read_extent(store: &BlockStore, extent: &Extent, mut into: &mut [u8]) -> Opti
     let stored = extent
         .stored
         .as_ref()
-        .filter(|stored| stored.content.is_empty())?;
+        .filter(|stored| stored.content.is_empty() && !stored.is_disputed)?;
     let range = extent.stored_offset..extent.stored_offset.checked_add(extent.length)?;
     let mut reader = store.read_range(BlockId(stored.id), &range).ok()?;
     if stored.crc32c.is_some() && stored.crc32c != reader.block_crc32c() {

@@ -92,13 +92,10 @@ impl BlockStates {
         self.ask(blocks, |_| false).await
     }
 
-    /// Returns the writer's checksum of each of these blocks that is sealed and in use, or `None` if no MetaServer answered.
-    /// A DataServer without TLS in a secured cluster may not ask, so it knows no checksums, like a Go DataServer.
-    pub async fn checksums(&self, blocks: &[BlockId]) -> Option<Vec<Option<u32>>> {
-        let records = self
-            .ask(blocks, |error| matches!(error, Error::Denied(_)))
-            .await?;
-        Some(records.into_iter().map(|record| record.crc32c).collect())
+    /// Like [`Self::of_all`], but returns empty records if this DataServer may not ask. A DataServer without TLS in a
+    /// secured cluster thus knows no checksums, like a Go DataServer.
+    pub async fn as_far_as_allowed(&self, blocks: &[BlockId]) -> Option<Vec<BlockSize>> {
+        self.ask(blocks, |error| matches!(error, Error::Denied(_))).await
     }
 
     /// Asks for the records of `blocks`. An error that `knows_nothing` accepts gives empty records.

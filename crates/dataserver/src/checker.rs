@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use minfs_client::files::disputed;
 use minfs_daemon::metrics::prometheus_client::metrics::counter::Counter;
 use minfs_daemon::metrics::prometheus_client::registry::Registry;
 use minfs_proto::admin::{BlockSize, MAX_BLOCK_SIZES};
@@ -90,13 +91,27 @@ impl Checker {
     /// # Errors
     /// Fails with `DATA_LOSS` if it is wrong, and with `NOT_FOUND` if it is missing or belongs to another cluster.
     pub async fn compare(&self, block: BlockId) -> Result<(), Status> {
+        self.compare_with(block, self.record_of(block).await).await
+    }
+
+    /// Decides whether a client that compares nothing may get this replica or shard.
+    ///
+    /// # Errors
+    /// Fails as [`Self::compare`] does, and with `DATA_LOSS` if the block is disputed.
+    pub async fn check_for_old_client(&self, block: BlockId) -> Result<(), Status> {
+        let known = self.record_of(block).await;
+        if known.is_disputed {
+            return Err(Status::data_loss(disputed(block.whole().0).to_string()));
+        }
+        self.compare_with(block, known).await
+    }
+
+    /// Returns what the metadata say about `block`, or an empty record if no MetaServer answers.
+    pub async fn record_of(&self, block: BlockId) -> BlockSize {
         if self.states.is_unheard() {
-            return Ok(());
+            return BlockSize::default();
         }
-        match self.states.of(block).await {
-            Some(known) => self.compare_with(block, known).await,
-            None => Ok(()),
-        }
+        self.states.of(block).await.unwrap_or_default()
     }
 
     async fn compare_with(&self, block: BlockId, known: BlockSize) -> Result<(), Status> {

@@ -11,6 +11,7 @@
 //! - At most [`MAX_WAITING`] blocks have pending orders.
 //! - A replica or shard of a sealed block that files use is deleted only if enough others match the writer's checksum.
 //!   The leader's plan rests on block reports, which cannot show that a replica is wrong.
+//! - A replica or shard of an unsealed block is kept while it differs from the others, because it may be the right one.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,6 +24,7 @@ use minfs_daemon::logging::LogThrottle;
 use minfs_daemon::metrics::Labeled;
 use minfs_daemon::metrics::prometheus_client::metrics::counter::Counter;
 use minfs_daemon::metrics::prometheus_client::registry::Registry;
+use minfs_proto::admin::block_size::State;
 use minfs_proto::dfs::Command;
 use minfs_proto::dfs::command::Action;
 use minfs_proto::ids::BlockId;
@@ -37,7 +39,7 @@ use super::block_store::{BlockStore, Checksums};
 use super::checker::Checker;
 use super::fetch::{self, Wanted};
 use super::peers::Peers;
-use super::service::Service;
+use super::service::{Service, blocking};
 
 /// The maximum number of blocks with pending copy or delete orders. Further orders are dropped, and the leader repeats
 /// them later.
@@ -454,7 +456,7 @@ impl Shared {
     /// Deletes the blocks that the cluster can do without. Returns one result for each, in order.
     async fn delete(&self, orders: Vec<(BlockId, Bytes)>) -> Vec<Result<(), Status>> {
         let blocks = Vec::from_iter(orders.iter().map(|(block, _)| *block));
-        let Some(checksums) = self.states.checksums(&blocks).await else {
+        let Some(records) = self.states.as_far_as_allowed(&blocks).await else {
             return vec![
                 Err(Status::unavailable(
                     "no MetaServer says whether the blocks are in use"
@@ -464,11 +466,14 @@ impl Shared {
         };
         let checks = orders
             .into_iter()
-            .zip(checksums)
-            .map(|((block, ticket), sealed)| async move {
-                match sealed {
-                    Some(_) => self.check_spare(block, ticket).await,
-                    None => Ok(()),
+            .zip(records)
+            .map(|((block, ticket), known)| async move {
+                if known.crc32c.is_some() {
+                    self.check_spare(block, ticket).await
+                } else if known.state() == State::Written && !known.is_foreign {
+                    self.check_agrees(block, ticket).await
+                } else {
+                    Ok(())
                 }
             });
         let mut results: Vec<_> = stream::iter(Vec::from_iter(checks))
@@ -510,6 +515,27 @@ impl Shared {
         Err(Status::data_loss(format!(
             "block {block} is kept: too few of its other replicas or shards match their checksum"
         )))
+    }
+
+    /// Fails if this DataServer's `number`, which belongs to an unsealed block, may differ from the recorded replicas or
+    /// shards.
+    async fn check_agrees(&self, number: BlockId, ticket: Bytes) -> Result<(), Status> {
+        let store = self.store.clone();
+        let own = blocking(move || store.read_range(number, &(0..0)).ok()?.block_crc32c()).await?;
+        let Some(own) = own else { return Ok(()) };
+        let block = number.whole();
+        let located = match self.assembler.locate(block, ticket).await {
+            Ok(located) => located,
+            Err(status) if status.code() == Code::Unavailable => return Err(status),
+            // The leader is of a release that seals no blocks, or the block is not in a file.
+            Err(_) => return Ok(()),
+        };
+        let others = self.assembler.files()?.stated_checksums(located.block()).await;
+        if located.block().is_disputed || others.values().iter().any(|other| *other != own) {
+            let why = format!("block {block} is kept: its replicas may differ, and it has no checksum yet");
+            return Err(Status::data_loss(why));
+        }
+        Ok(())
     }
 
     /// Returns whether this DataServer has `number` already. A replica or shard that is wrong does not count.
@@ -580,10 +606,15 @@ impl Shared {
             Err(_) => {
                 let known = self
                     .states
-                    .checksums(&[number])
+                    .as_far_as_allowed(&[number])
                     .await
                     .ok_or_else(|| Status::unavailable("no MetaServer answers"))?;
-                return fetch::copy(&self.store, files, wanted.as_at_source(files, known[0]).await?).await;
+                return fetch::copy(
+                    &self.store,
+                    files,
+                    wanted.as_at_source(files, known[0].crc32c).await?,
+                )
+                .await;
             }
         };
         // No checksum of the writer covers parity, so it is computed from verified data instead of being copied.

@@ -168,7 +168,7 @@ impl Service {
         if !self.store.has(block) {
             return Ok(None);
         }
-        match self.checker.compare(block).await {
+        match self.checker.check_for_old_client(block).await {
             Ok(()) => Ok(None),
             Err(wrong) if block.shard().is_some() => Err(wrong),
             Err(wrong) => self
@@ -247,15 +247,13 @@ impl Service {
         if self.is_for_old_clients {
             files = Files::new(files.client().for_old_ports(), TransferOptions::default());
         }
-        let states = &self.guard.states;
-        let known = if states.is_unheard() {
-            None
-        } else {
-            states.of(block).await
-        };
-        let source = wanted
-            .as_at_source(&files, known.and_then(|known| known.crc32c))
-            .await?;
+        let known = self.checker.record_of(block).await;
+        if known.is_disputed {
+            return Err(Status::data_loss(
+                minfs_client::files::disputed(block.whole().0).to_string(),
+            ));
+        }
+        let source = wanted.as_at_source(&files, known.crc32c).await?;
         if source.size > most {
             let why = format!("block {block} has more than the {most} bytes that it may have");
             return Err(Status::permission_denied(why));

@@ -297,6 +297,10 @@ impl AdminService for Handler {
         unsupported()
     }
 
+    async fn seal_block(&self, _: Request<SealBlockRequest>) -> Answer<SealBlockResponse> {
+        unsupported()
+    }
+
     async fn discard_replica(&self, _: Request<DiscardReplicaRequest>) -> Answer<DiscardReplicaResponse> {
         unsupported()
     }

@@ -94,6 +94,7 @@ about! {
     admin::GetBlockSizesRequest: _it => String::new();
     admin::LocateBlocksRequest: _it => String::new();
     admin::PlaceLostBlocksRequest: _it => String::new();
+    admin::SealBlockRequest: it => format!("block {}", it.block_id);
     admin::DiscardReplicaRequest: it => format!("block {} on {}", it.block_id, it.data_server);
     admin::ListMountsRequest: _it => String::new();
     admin::EndMountRequest: it => format!("session {}", it.id);

@@ -19,7 +19,9 @@ use minfs_state::domain::blocks::failure_domains::{places, write_quorum};
 use minfs_state::domain::blocks::pieces::runs_of;
 use minfs_state::domain::blocks::replicas::replicas_of;
 use minfs_state::domain::command::Subject;
-use minfs_state::domain::state::{BlockRun, DataServer, Entry, ServerMode, ServerStatus, Storage, UsedRun};
+use minfs_state::domain::state::{
+    BlockRun, DataServer, Entry, Seal, ServerMode, ServerStatus, Storage, UsedRun,
+};
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::domain::upkeep::replica_map::{ReplicaMap, number_of};
 use minfs_state::storage::StorageError;
@@ -178,9 +180,22 @@ impl<'v, 'e> Locator<'v, 'e> {
     /// Locates one block for a current client. The result includes the writer's checksum, and for an erasure-coded block
     /// the locations of the shards.
     pub fn with_shards(&mut self, used: &UsedRun, block: BlockId) -> Result<v1::Block, StorageError> {
-        let mut located = super::files::block(self.block(used, block)?, used.bytes_of(block));
+        let sources = self.sources(used, block)?;
+        self.at_servers(used, block, sources)
+    }
+
+    /// Locates one block as [`Self::with_shards`] does, but lists `servers` in place of the DataServers in its record.
+    pub fn at_servers(
+        &mut self,
+        used: &UsedRun,
+        block: BlockId,
+        servers: Vec<ServerId>,
+    ) -> Result<v1::Block, StorageError> {
+        let mut located = super::files::block(self.located(&used.run, block, servers)?, used.bytes_of(block));
         located.shards = self.shards(&used.run, block)?;
-        located.crc32c = self.checksums.of(self.view, block)?;
+        let seal = self.checksums.seal_of(self.view, block)?;
+        located.crc32c = seal.crc32c();
+        located.is_disputed = seal == Seal::Disputed;
         Ok(located)
     }
 

@@ -85,6 +85,7 @@ pub(super) fn rule_of(rpc: Rpc) -> Rule {
         | Rpc::ReadState
         | Rpc::PlaceLostBlocks
         | Rpc::DiscardReplica
+        | Rpc::SealBlock
         | Rpc::AllowMassDelete
         | Rpc::SetErasureCoding
         | Rpc::RequireEncryption

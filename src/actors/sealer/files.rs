@@ -1,36 +1,33 @@
-//! Seals the blocks of files that have a CRC-32C, which release 0.6.0 has recorded for most files.
+//! Seals blocks by the checksums of their files.
 //!
-//! Agreement between replicas proves little: a repair may have copied a wrong replica. The checksums of a file's blocks
-//! must combine into the writer's checksum of the file, and that also decides between replicas that differ.
+//! Agreement between replicas proves little: a repair may have copied a wrong replica. A file's blocks must add up to
+//! the writer's checksum of the file, and that also decides between replicas that differ.
+//!
+//! Release 0.6.0 has recorded a CRC-32C for most files, and comparing with it reads no content. Old clients record only
+//! an MD5. Their files are read only if a block is disputed, or if a DataServer is away that may have other replicas.
 
 use std::collections::BTreeSet;
 
-use futures::{StreamExt, stream};
-use minfs_proto::checksum::combined;
-use minfs_proto::ids::InodeId;
+use futures::future::join_all;
+use minfs_client::files::{Arbiter, FileChecksum};
+use minfs_proto::ids::{BlockId, InodeId};
 use minfs_proto::path::CleanPath;
 use minfs_proto::v1::Block;
-use minfs_security::tickets::{Operation, TicketOffice};
+use minfs_security::tickets::Operation;
 use minfs_state::domain::blocks::checksums::ChecksumReader;
-use minfs_state::domain::blocks::pieces::runs_of_file;
 use minfs_state::domain::history::kept_files::{Position, Walk};
-use minfs_state::domain::state::{Entry, EntryKind};
+use minfs_state::domain::state::{Entry, EntryKind, Seal};
+use minfs_state::domain::tables::ReadTables;
 use minfs_state::storage::StorageError;
 use minfs_state::storage::tables::StateView;
-use tokio::time::{Instant, sleep};
 
-use super::search::{Reach, reach};
-use super::{Sealer, THROTTLE};
+use super::search::{Reachable, may_be_sealed, reachable};
+use super::{Pace, Sealer, is_one_away};
+use crate::data_servers::messages::DataServerReports;
 use crate::gateway::Locator;
 
 /// The number of files and blocks that one step looks at. A step runs on Raft's thread.
-const STEP: u64 = 256;
-
-/// A file with more blocks than this is sealed block by block, because one step would take too long.
-const MAX_BLOCKS: u64 = 4096;
-
-/// The maximum number of ways to choose between the differing replicas of one file.
-const MAX_CHOICES: usize = 1024;
+const STEP: usize = 256;
 
 /// The number of blocks whose DataServers are asked at once.
 const AT_ONCE: usize = 64;
@@ -44,53 +41,79 @@ enum Cursor {
 
 /// A file that has a checksum, and blocks without one.
 struct File {
-    crc32c: u32,
-    /// All its blocks. Only those that are not sealed, and whose DataServers can be asked, have locations.
-    blocks: Vec<Block>,
+    checksum: FileChecksum,
+    size: u64,
+    blocks: Vec<u64>,
+    unsealed: Vec<u64>,
+}
+
+/// What the checksum of a file says about its unsealed blocks.
+enum Verdict {
+    /// These are their checksums. The `suspects` may have wrong replicas.
+    Matches {
+        checksums: Vec<(u64, u32)>,
+        suspects: Vec<Block>,
+    },
+    /// No choice of the reachable replicas is the file's content.
+    Differs,
+    /// No running DataServer has one of the blocks.
+    Incomplete,
+    /// The file was deleted, or its blocks can still change.
+    NotComparable,
+}
+
+/// The result of a walk over all files.
+#[derive(Default)]
+pub(super) struct Walked {
+    /// The blocks that the checksums of their files have not confirmed, and that agreement alone must not seal either.
+    pub held: BTreeSet<u64>,
+    /// Whether a request has failed, so that another walk may seal more blocks even if nothing changes.
+    pub is_interrupted: bool,
 }
 
 /// The files that one step has found.
 struct Step<'s, 'v> {
     view: &'s StateView<'v>,
-    locator: Locator<'s, 'v>,
+    /// Whether files with only an MD5 are compared even if none of their blocks is disputed.
+    reads_all: bool,
     files: Vec<File>,
-    work: u64,
+    work: usize,
 }
 
 impl Step<'_, '_> {
     fn add(&mut self, file: &Entry) -> Result<(), StorageError> {
         self.work += 1;
-        let count: u64 = file.pieces().iter().map(|piece| piece.count).sum();
-        let crc32c = match &file.kind {
-            EntryKind::File { checksums, .. } if count <= MAX_BLOCKS => checksums.crc32c,
-            _ => None,
+        let EntryKind::File {
+            checksums, pieces, ..
+        } = &file.kind
+        else {
+            return Ok(());
         };
-        let Some(crc32c) = crc32c else { return Ok(()) };
-        self.work += count;
-        let (mut blocks, mut checksums) = (Vec::new(), ChecksumReader::default());
-        for used in runs_of_file(self.view, file)? {
-            for id in used.run.blocks() {
-                let (size, sealed) = (used.bytes_of(id), checksums.of(self.view, id)?);
-                let bare = Block {
-                    id: id.0,
-                    size,
-                    crc32c: sealed,
-                    ..Block::default()
-                };
-                blocks.push(match sealed {
-                    Some(_) => bare,
-                    None if id.is_patched() => return Ok(()),
-                    None => match reach(self.view, &mut self.locator, &used, id)? {
-                        Reach::All => self.locator.with_shards(&used, id)?,
-                        Reach::NotNow => bare,
-                        Reach::OnlyOld => return Ok(()),
-                    },
-                });
-            }
+        let checksum = match checksums.crc32c {
+            Some(crc32c) => FileChecksum::Crc32c(crc32c),
+            None if checksums.md5.is_empty() => return Ok(()),
+            None => FileChecksum::Md5(checksums.md5.clone()),
+        };
+        if pieces.iter().any(|piece| piece.first.is_patched()) {
+            return Ok(());
         }
-        let size: u64 = blocks.iter().map(|block| block.size).sum();
-        if size == file.size && blocks.iter().any(|block| block.crc32c.is_none()) {
-            self.files.push(File { crc32c, blocks });
+        let blocks = Vec::from_iter(pieces.iter().flat_map(|piece| piece.blocks()));
+        self.work += blocks.len();
+        let mut is_wanted = self.reads_all || checksums.crc32c.is_some();
+        let mut unsealed = Vec::new();
+        let mut seals = ChecksumReader::default();
+        for &block in &blocks {
+            let seal = seals.seal_of(self.view, BlockId(block))?;
+            is_wanted |= seal == Seal::Disputed;
+            unsealed.extend(seal.crc32c().is_none().then_some(block));
+        }
+        if is_wanted && !unsealed.is_empty() {
+            self.files.push(File {
+                checksum,
+                size: file.size,
+                blocks,
+                unsealed,
+            });
         }
         Ok(())
     }
@@ -99,13 +122,12 @@ impl Step<'_, '_> {
 /// Returns the next files from `cursor` on, and where to go on.
 fn next_files(
     view: &StateView<'_>,
-    tickets: &TicketOffice,
+    reads_all: bool,
     cursor: &Cursor,
 ) -> Result<(Vec<File>, Option<Cursor>), StorageError> {
-    let locator = Locator::new(view).with_tickets(tickets, &[Operation::Read]);
     let mut step = Step {
         view,
-        locator,
+        reads_all,
         files: Vec::new(),
         work: 0,
     };
@@ -138,98 +160,116 @@ fn next_files(
     Ok((step.files, next))
 }
 
-/// Chooses one of the `stated` checksums for each block, so that they combine into `of_file`. Each element has the
-/// block's size, too. Returns `None` if no choice fits, or if there are too many.
-fn choose(stated: &[(u64, BTreeSet<u32>)], of_file: u32) -> Option<Vec<u32>> {
-    let count = stated
-        .iter()
-        .try_fold(1_usize, |count, (_, values)| count.checked_mul(values.len()));
-    let mut choices = (0..count.filter(|count| *count <= MAX_CHOICES)?).filter_map(|mut number| {
-        let digits = stated.iter().map(|(_, values)| {
-            let digit = number % values.len();
-            number /= values.len();
-            values.iter().nth(digit).copied()
-        });
-        digits.collect::<Option<Vec<u32>>>()
-    });
-    choices.find(|choice| {
-        let blocks = choice.iter().zip(stated);
-        blocks.fold(0, |before, (next, (size, _))| combined(before, *next, *size)) == of_file
-    })
-}
-
 impl Sealer {
-    /// Seals the blocks of all files that have a checksum. Returns the blocks of such files that it could not seal, and
-    /// that agreement alone must therefore not seal either.
-    pub(super) async fn seal_files(&self) -> Result<BTreeSet<u64>, StorageError> {
-        let (mut held, mut cursor) = (BTreeSet::new(), Some(Cursor::Present(CleanPath::root())));
+    /// Seals the blocks of all files that match their checksums.
+    pub(super) async fn seal_files(&self) -> Result<Walked, StorageError> {
+        let mut walked = Walked::default();
+        let mut cursor = Some(Cursor::Present(CleanPath::root()));
+        let mut pace = Pace::new();
         while let Some(from) = cursor {
-            let began = Instant::now();
-            let (files, next) = self.state.read(|view| next_files(view, &self.tickets, &from))?;
+            let reports = self.reports().await;
+            let (files, next) = self
+                .state
+                .read(|view| next_files(view, is_one_away(&reports), &from))?;
             cursor = next;
-            let (mut found, mut unsealed) = (Vec::new(), Vec::new());
-            for file in &files {
-                let checksums = self.checksums_of(file).await;
-                let blocks = file
-                    .blocks
-                    .iter()
-                    .enumerate()
-                    .filter(|(_, block)| block.crc32c.is_none());
-                for (index, block) in blocks {
-                    match &checksums {
-                        Some(checksums) => found.push((block.id, checksums[index])),
-                        None => unsealed.push(block.id),
+            let mut found = Vec::new();
+            let mut to_recheck = Vec::new();
+            for file in files {
+                match self.compare(&file, &reports, &mut pace, &mut walked).await? {
+                    Verdict::Matches { checksums, suspects } => {
+                        found.extend(checksums);
+                        to_recheck.extend(suspects);
                     }
+                    Verdict::Differs => {
+                        if self.differences.is_due() {
+                            let first = file.blocks[0];
+                            log::error!(
+                                "the file with block {first} does not match its checksum: run `minfs fsck --deep`"
+                            );
+                        }
+                        // An old client may send any text as the MD5, and must still be able to read its file.
+                        if matches!(file.checksum, FileChecksum::Crc32c(_)) {
+                            walked.is_interrupted |= !self.dispute(&file.unsealed).await;
+                        }
+                        walked.held.extend(file.unsealed);
+                    }
+                    Verdict::Incomplete => walked.held.extend(file.unsealed),
+                    Verdict::NotComparable => {}
                 }
             }
-            if !self.record(&found).await {
-                held.extend(found.iter().map(|(block, _)| *block));
+            if !self.record(&found, to_recheck).await {
+                walked.held.extend(found.iter().map(|(block, _)| *block));
+                walked.is_interrupted = true;
             }
-            held.extend(unsealed);
-            sleep(THROTTLE * began.elapsed()).await;
+            pace.rest().await;
         }
-        Ok(held)
+        Ok(walked)
     }
 
-    /// Returns the writer's checksum of each block of `file`, if they can be found.
-    async fn checksums_of(&self, file: &File) -> Option<Vec<u32>> {
-        if file.blocks.len() == 1 {
-            return Some(vec![file.crc32c]);
-        }
-        let asked = Vec::from_iter(file.blocks.iter().map(async |block| {
-            let stated = match block.crc32c {
-                Some(sealed) => [sealed].into(),
-                None => self.files.stated_checksums(block).await?,
+    /// Locates `blocks`. Returns `None` unless the content of all of them is final.
+    fn locate(
+        &self,
+        blocks: &[u64],
+        reports: &DataServerReports,
+    ) -> Result<Option<Vec<Reachable>>, StorageError> {
+        self.state.read(|view| {
+            let mut locator = Locator::new(view).with_tickets(&self.tickets, &[Operation::Read]);
+            let mut located = Vec::new();
+            for block in blocks.iter().copied().map(BlockId) {
+                match view.run_of(block)? {
+                    Some(used) if may_be_sealed(view, block)? => {
+                        located.push(reachable(view, &mut locator, reports, &used, block)?)
+                    }
+                    Some(_) | None => return Ok(None),
+                }
+            }
+            Ok(Some(located))
+        })
+    }
+
+    /// Compares the replicas of `file` with its checksum.
+    async fn compare(
+        &self,
+        file: &File,
+        reports: &DataServerReports,
+        pace: &mut Pace,
+        walked: &mut Walked,
+    ) -> Result<Verdict, StorageError> {
+        let mut arbiter = Arbiter::new(&self.files, file.checksum.clone());
+        let mut suspects = Vec::new();
+        let mut size = 0;
+        for blocks in file.blocks.chunks(AT_ONCE) {
+            let Some(located) = self.locate(blocks, reports)? else {
+                return Ok(Verdict::NotComparable);
             };
-            (!stated.is_empty()).then_some((block.size, stated))
-        }));
-        let stated: Vec<_> = stream::iter(asked).buffered(AT_ONCE).collect().await;
-        let chosen = choose(&stated.into_iter().collect::<Option<Vec<_>>>()?, file.crc32c);
-        if chosen.is_none() && self.differences.is_due() {
-            let first = file.blocks[0].id;
-            log::error!("the file with block {first} does not match its checksum: run `minfs fsck --deep`");
+            if let (FileChecksum::Crc32c(crc32c), [Reachable { block, .. }]) = (&file.checksum, &located[..])
+                && block.size == file.size
+            {
+                suspects.extend(block.is_disputed.then(|| block.clone()));
+                return Ok(Verdict::Matches {
+                    checksums: vec![(block.id, *crc32c)],
+                    suspects,
+                });
+            }
+            let stated = join_all(located.iter().map(|it| self.statements(&it.block))).await;
+            for (Reachable { block, .. }, stated) in located.into_iter().zip(stated) {
+                size += block.size;
+                walked.is_interrupted |= stated.is_interrupted;
+                suspects.extend((stated.values().len() > 1).then(|| block.clone()));
+                arbiter = match arbiter.add(block, stated).await {
+                    Ok(arbiter) => arbiter,
+                    Err(error) => {
+                        walked.is_interrupted |= error.may_pass();
+                        return Ok(Verdict::Incomplete);
+                    }
+                };
+            }
+            pace.rest().await;
         }
-        chosen
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_checksum_of_the_file_chooses_between_replicas() {
-        let [a, b, of_file] = [&b"abc"[..], b"de", b"abcde"].map(crc32c::crc32c);
-        let stated = |first: &[u32], second: &[u32]| {
-            [(3, first), (2, second)]
-                .map(|(size, values)| (size, BTreeSet::from_iter(values.iter().copied())))
-        };
-        assert_eq!(choose(&stated(&[a], &[b]), of_file), Some(vec![a, b]));
-        assert_eq!(
-            choose(&stated(&[1, a, u32::MAX], &[2, b]), of_file),
-            Some(vec![a, b])
-        );
-        assert_eq!(choose(&stated(&[a], &[b ^ 1]), of_file), None);
-        assert_eq!(choose(&vec![(1, [1, 2].into()); 100], of_file), None);
+        Ok(match arbiter.finish() {
+            Some(checksums) => Verdict::Matches { checksums, suspects },
+            None if size == file.size => Verdict::Differs,
+            None => Verdict::NotComparable,
+        })
     }
 }

@@ -5,32 +5,39 @@
 //! once, and from then on only at new blocks and at those that it could not seal.
 //!
 //! Invariant: the checksum of a block's file decides, if it has one (`files`). Otherwise a block is sealed only if every
-//! one of its replicas or shards states the same checksum. Nothing is concluded from a majority.
+//! one of its replicas or shards states the same checksum. Nothing is concluded from a majority: a block whose replicas
+//! differ is marked as *disputed*, and readers refuse it until the checksum of its file or an operator has decided.
 
 mod files;
 mod search;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
 use actix::Recipient;
 use futures::future::join_all;
-use minfs_client::files::{Files, TransferError, TransferOptions, Witnesses};
+use minfs_client::files::{Files, Statements, TransferOptions};
 use minfs_client::{Client, Options, Source};
 use minfs_daemon::logging::LogThrottle;
+use minfs_proto::ids::{BlockId, ServerId};
 use minfs_proto::v1::{Block, BlockChecksums};
 use minfs_security::Tls;
 use minfs_security::tickets::TicketOffice;
 use minfs_state::domain::command::UpkeepOp;
 use minfs_state::domain::formats::WITH_BLOCK_CHECKSUMS;
+use minfs_state::domain::state::ServerStatus;
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::storage::{StateReader, StorageError};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use self::search::{Found, copy_to_check, search};
-use crate::data_servers::messages::{CopyChecked, GetUncheckedCopies};
+use self::files::Walked;
+pub(crate) use self::search::may_be_sealed;
+use self::search::{Reachable, copy_to_check, search};
+use crate::data_servers::messages::{
+    CopyChecked, DataServerReport, DataServerReports, GetDataServerReports, GetUncheckedCopies,
+};
 use crate::proposer::Proposer;
 use crate::raft_node::messages::{LeadershipChanged, Propose};
 
@@ -57,6 +64,8 @@ const READ_BACKS: usize = 4;
 pub struct SealerNeighbours {
     /// The Raft node, which puts commands into the log.
     pub propose: Recipient<Propose>,
+    /// The DataServer registry, which knows where replicas are.
+    pub reports: Recipient<GetDataServerReports>,
     /// The DataServer registry, which knows the copies that must be read back.
     pub unchecked: Recipient<GetUncheckedCopies>,
     /// The DataServer registry, which counts or deletes such a copy.
@@ -82,18 +91,60 @@ struct Backlog {
     /// A range that covers all blocks that could not be sealed.
     failed: Option<Range<u64>>,
     /// The first block that was allocated after this node became the leader. Current writers seal their own blocks, so the
-    /// walk over all files is worth its cost only for older ones.
+    /// walk over all files is worth its cost only for older ones, and for disputed ones.
     first_new: u64,
-    /// Whether this is the first round. Later ones do not walk for blocks whose DataServers cannot be asked.
-    is_first_round: bool,
-    /// The result of [`Sealer::seal_files`], once it has run in the current round.
-    held: Option<BTreeSet<u64>>,
+    /// The result of the last walk over all files.
+    walked: Walked,
+    /// The [generation](DataServerReports::generation) of the reports at that walk, or `None` if a new walk is due.
+    walked_at: Option<u64>,
+    /// Whether a block has become disputed in this round.
+    has_new_dispute: bool,
 }
 
 impl Backlog {
     fn fail(&mut self, block: u64) {
         let failed = self.failed.get_or_insert(block..block + 1);
         *failed = failed.start.min(block)..failed.end.max(block + 1);
+    }
+}
+
+/// Spreads the sealer's work over time. See [`THROTTLE`].
+struct Pace(Instant);
+
+impl Pace {
+    fn new() -> Self {
+        Pace(Instant::now())
+    }
+
+    async fn rest(&mut self) {
+        sleep(THROTTLE * self.0.elapsed()).await;
+        self.0 = Instant::now();
+    }
+}
+
+/// Returns whether a DataServer may have replicas that the leader does not know of, and that a repair has replaced.
+fn is_one_away(reports: &DataServerReports) -> bool {
+    let is_away = |it: &DataServerReport| it.status == ServerStatus::Down || it.reported_ms.is_none();
+    reports.listed().any(|it| !it.addr.is_empty() && is_away(it))
+}
+
+/// Returns the DataServers of the cluster, each with whether it can be asked about its blocks.
+fn attendance(reports: &DataServerReports) -> Vec<(ServerId, bool)> {
+    reports
+        .listed()
+        .map(|it| (it.server, it.runs() && it.reported_ms.is_some()))
+        .collect()
+}
+
+/// Returns the command that seals these blocks with these checksums.
+pub(crate) fn seal_op(blocks: &[(u64, u32)]) -> UpkeepOp {
+    let list = |&(first_block, crc32c)| BlockChecksums {
+        first_block,
+        crc32c: vec![crc32c],
+        guard: None,
+    };
+    UpkeepOp::SealBlocks {
+        checksums: blocks.iter().map(list).collect(),
     }
 }
 
@@ -146,6 +197,7 @@ impl Sealer {
     async fn seal_regularly(&self) {
         let mut backlog = Backlog::default();
         let (mut pause, mut retry_at) = (INTERVAL, Instant::now());
+        let mut servers = Vec::new();
         loop {
             sleep(INTERVAL).await;
             let counters = self.state.read(|view| view.counters());
@@ -155,11 +207,25 @@ impl Sealer {
             else {
                 continue;
             };
-            backlog.is_first_round = backlog.next == 0;
-            if backlog.is_first_round {
+            if backlog.next == 0 {
                 backlog.first_new = counters.next_block;
             }
-            backlog.held = None;
+            if backlog.next == counters.next_block && backlog.open.is_empty() && backlog.failed.is_none() {
+                continue;
+            }
+            let reports = self.reports().await;
+            if !reports.are_whole() {
+                continue;
+            }
+            let has_news = std::mem::take(&mut backlog.has_new_dispute) || servers != attendance(&reports);
+            if has_news {
+                servers = attendance(&reports);
+                pause = INTERVAL;
+                retry_at = Instant::now();
+            }
+            if has_news || backlog.walked.is_interrupted || backlog.walked_at != Some(reports.generation) {
+                backlog.walked_at = None;
+            }
             let mut ranges = std::mem::take(&mut backlog.open);
             ranges.push(std::mem::replace(&mut backlog.next, counters.next_block)..counters.next_block);
             let retries = retry_at <= Instant::now();
@@ -188,76 +254,126 @@ impl Sealer {
     /// Seals what can be sealed of `blocks`, and adds the rest to `backlog`.
     async fn seal_all(&self, mut blocks: Range<u64>, backlog: &mut Backlog) -> Result<(), StorageError> {
         while !blocks.is_empty() {
-            let began = Instant::now();
+            let mut pace = Pace::new();
             let from = blocks.start;
-            let Found {
-                mut unsealed,
-                open,
-                out_of_reach,
-            } = self.state.read(|view| search(view, &self.tickets, &mut blocks))?;
-            let mut ids = unsealed
-                .iter()
-                .map(|block| block.id)
-                .chain(out_of_reach.iter().copied().filter(|_| backlog.is_first_round));
-            if backlog.held.is_none() && ids.any(|id| id < backlog.first_new) {
-                backlog.held = Some(self.seal_files().await?);
+            let reports = self.reports().await;
+            let found = self
+                .state
+                .read(|view| search(view, &self.tickets, &reports, &mut blocks))?;
+            let needs_its_file = |it: &Reachable| {
+                it.block.id < backlog.first_new
+                    || it.block.is_disputed
+                    || backlog.walked.held.contains(&it.block.id)
+            };
+            if backlog.walked_at.is_none() && found.unsealed.iter().any(needs_its_file) {
+                backlog.walked = self.seal_files().await?;
+                backlog.walked_at = Some(reports.generation);
                 blocks.start = from;
                 continue;
             }
-            let is_held =
-                |block: &mut Block| backlog.held.as_ref().is_some_and(|held| held.contains(&block.id));
-            let held = Vec::from_iter(unsealed.extract_if(.., is_held));
-            held.iter().for_each(|block| backlog.fail(block.id));
-            backlog.open.extend(open);
-            out_of_reach.into_iter().for_each(|block| backlog.fail(block));
-            let agreed = join_all(unsealed.iter().map(|block| self.agreed_checksum(block))).await;
-            let mut checksums = Vec::new();
-            for (block, agreed) in unsealed.iter().zip(agreed) {
-                match agreed {
-                    Some(crc32c) => checksums.push((block.id, crc32c)),
-                    None => backlog.fail(block.id),
-                }
-            }
-            if !self.record(&checksums).await {
-                unsealed.iter().for_each(|block| backlog.fail(block.id));
-            }
+            backlog.open.extend(found.open);
+            found
+                .overwritable
+                .into_iter()
+                .for_each(|block| backlog.fail(block));
+            self.seal_by_agreement(found.unsealed, backlog).await;
             if !blocks.is_empty() {
-                sleep(THROTTLE * began.elapsed()).await;
+                pace.rest().await;
             }
         }
         Ok(())
     }
 
-    /// Seals these blocks with these checksums. Returns whether that has succeeded.
-    async fn record(&self, blocks: &[(u64, u32)]) -> bool {
+    /// Seals the blocks whose replicas all agree, and marks those whose replicas differ as disputed.
+    async fn seal_by_agreement(&self, mut blocks: Vec<Reachable>, backlog: &mut Backlog) {
+        // The replicas of a disputed block also agree if the right one is lost.
+        blocks
+            .extract_if(.., |it| it.block.is_disputed)
+            .for_each(|it| backlog.fail(it.block.id));
+        let stated = join_all(blocks.iter().map(|it| self.statements(&it.block))).await;
+        let mut agreed = Vec::new();
+        let mut suspects = Vec::new();
+        let mut disputed = Vec::new();
+        for (Reachable { block, is_complete }, stated) in blocks.into_iter().zip(stated) {
+            let differs = stated.values().len() > 1;
+            let may_seal = is_complete && stated.is_complete && !backlog.walked.held.contains(&block.id);
+            if may_seal && let Some(crc32c) = stated.only_content(&block) {
+                agreed.push((block.id, crc32c));
+                suspects.extend(differs.then_some(block));
+                continue;
+            }
+            backlog.fail(block.id);
+            // Ask twice, so that one damaged answer does not lock readers out.
+            if differs && self.statements(&block).await == stated {
+                disputed.push(block.id);
+            }
+        }
+        if !self.record(&agreed, suspects).await {
+            agreed.iter().for_each(|(block, _)| backlog.fail(*block));
+        }
+        if let Some(first) = disputed.first() {
+            backlog.has_new_dispute |= self.dispute(&disputed).await;
+            if self.differences.is_due() {
+                log::error!(
+                    "the replicas of block {first} differ: `minfs fsck` shows whether it stays disputed"
+                );
+            }
+        }
+    }
+
+    async fn reports(&self) -> DataServerReports {
+        self.neighbours
+            .reports
+            .send(GetDataServerReports)
+            .await
+            .unwrap_or_default()
+    }
+
+    /// Asks the DataServers of an unsealed block for their checksums, unless the MetaServers have its content.
+    async fn statements(&self, block: &Block) -> Statements {
+        if block.crc32c.is_some() {
+            return Statements::default();
+        }
+        if block.content.is_empty() {
+            return self.files.stated_checksums(block).await;
+        }
+        Statements {
+            checksums: vec![(String::new(), crc32c::crc32c(&block.content))],
+            is_complete: true,
+            is_interrupted: false,
+        }
+    }
+
+    /// Seals these blocks with these checksums, and has the wrong replicas of `suspects` set aside. Returns whether the
+    /// blocks are sealed.
+    async fn record(&self, blocks: &[(u64, u32)], suspects: Vec<Block>) -> bool {
         for blocks in blocks.chunks(SEALS) {
-            let list = |&(first_block, crc32c)| BlockChecksums {
-                first_block,
-                crc32c: vec![crc32c],
-                guard: None,
-            };
-            let checksums = blocks.iter().map(list).collect();
+            if !matches!(self.proposer.propose(seal_op(blocks)).await, Ok(Ok(_))) {
+                return false;
+            }
+        }
+        if !suspects.is_empty() {
+            let checksums = BTreeMap::from_iter(blocks.iter().copied());
+            for mut block in suspects {
+                block.crc32c = checksums.get(&block.id).copied();
+                self.files.stated_checksums(&block).await;
+            }
+        }
+        true
+    }
+
+    /// Marks these blocks as disputed. Returns whether that has succeeded.
+    async fn dispute(&self, blocks: &[u64]) -> bool {
+        for blocks in blocks.chunks(SEALS) {
+            let blocks = blocks.iter().copied().map(BlockId).collect();
             if !matches!(
-                self.proposer.propose(UpkeepOp::SealBlocks { checksums }).await,
+                self.proposer.propose(UpkeepOp::DisputeBlocks { blocks }).await,
                 Ok(Ok(_))
             ) {
                 return false;
             }
         }
         true
-    }
-
-    async fn agreed_checksum(&self, block: &Block) -> Option<u32> {
-        if !block.content.is_empty() {
-            return Some(crc32c::crc32c(&block.content));
-        }
-        let agreed = self.files.agreed_checksum(block, Witnesses::All).await;
-        match &agreed {
-            Err(TransferError::Damaged(why)) if self.differences.is_due() => log::error!("{why}"),
-            Err(error) => log::debug!("a block is not sealed yet: {error}"),
-            Ok(_) => {}
-        }
-        agreed.ok()
     }
 
     /// Reads back the copies that old DataServers have made. One that cannot be read stays unchecked, and is tried

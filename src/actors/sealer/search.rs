@@ -7,12 +7,12 @@ use minfs_proto::v1::Block;
 use minfs_security::tickets::{Operation, TicketOffice, ticket};
 use minfs_state::domain::blocks::checksums::ChecksumReader;
 use minfs_state::domain::blocks::replicas::replicas_of;
-use minfs_state::domain::state::{ServerStatus, UsedRun};
+use minfs_state::domain::state::UsedRun;
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::storage::StorageError;
 use minfs_state::storage::tables::StateView;
 
-use crate::data_servers::messages::Removal;
+use crate::data_servers::messages::{DataServerReports, Removal};
 use crate::gateway::Locator;
 
 /// The work of one search, counted in sealed blocks that it passes. A search takes well under a millisecond, because it
@@ -22,21 +22,30 @@ const WORK: usize = 1 << 14;
 /// The work of looking at a block that is not sealed. It limits a search to 128 such blocks.
 const UNSEALED_WORK: usize = WORK / 128;
 
+/// A written block, with its inline content or the running DataServers that have it.
+#[derive(Debug)]
+pub(super) struct Reachable {
+    pub block: Block,
+    /// Whether all DataServers in the block's record are running.
+    pub is_complete: bool,
+}
+
 /// What one search has found.
 #[derive(Debug, Default)]
 pub(super) struct Found {
-    /// The written blocks without a checksum, with their inline content or their locations.
-    pub unsealed: Vec<Block>,
+    /// The written blocks without a checksum.
+    pub unsealed: Vec<Reachable>,
     /// The blocks whose writes are open.
     pub open: Vec<Range<u64>>,
-    /// The written blocks without a checksum whose DataServers need not be asked now.
-    pub out_of_reach: Vec<u64>,
+    /// The written blocks without a checksum that only old DataServers have.
+    pub overwritable: Vec<u64>,
 }
 
 /// Looks at the first of `blocks`, and removes them from that range.
 pub(super) fn search(
     view: &StateView<'_>,
     tickets: &TicketOffice,
+    reports: &DataServerReports,
     blocks: &mut Range<u64>,
 ) -> Result<Found, StorageError> {
     let mut locator = Locator::new(view).with_tickets(tickets, &[Operation::Read]);
@@ -59,49 +68,55 @@ pub(super) fn search(
             continue;
         }
         blocks.start += 1;
-        if let Some(content) = view.content(block)? {
-            found.unsealed.push(Block {
-                id: block.0,
-                content: content.into(),
-                ..Block::default()
-            });
-        } else if reach(view, &mut locator, &used, block)? == Reach::All {
-            found.unsealed.push(locator.with_shards(&used, block)?);
+        if may_be_sealed(view, block)? {
+            found
+                .unsealed
+                .push(reachable(view, &mut locator, reports, &used, block)?);
         } else {
-            found.out_of_reach.push(block.0);
+            found.overwritable.push(block.0);
         }
     }
     Ok(found)
 }
 
-/// The state of the DataServers of a block that is not sealed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reach {
-    /// All of them can be asked.
-    All,
-    /// One of them is not healthy.
-    NotNow,
-    /// All of them are old, and let old clients overwrite the block in place. So it must not be sealed.
-    OnlyOld,
+/// Returns whether `block` is written, and its content cannot change any more. An old client can overwrite a block in
+/// place if only old DataServers have it.
+pub(crate) fn may_be_sealed(view: &StateView<'_>, block: BlockId) -> Result<bool, StorageError> {
+    let Some(used) = view.run_of(block)?.filter(|used| used.storage().is_stored()) else {
+        return Ok(false);
+    };
+    for holder in replicas_of(view, &used.run, block)? {
+        if view.server(holder)?.is_some_and(|server| server.assembles) {
+            return Ok(true);
+        }
+    }
+    Ok(view.content(block)?.is_some())
 }
 
-pub(super) fn reach(
+/// Locates `block` on the running DataServers. That includes replicas which its record does not list, because a repair
+/// may have replaced the right ones while their DataServers were away.
+pub(super) fn reachable(
     view: &StateView<'_>,
     locator: &mut Locator<'_, '_>,
+    reports: &DataServerReports,
     used: &UsedRun,
     block: BlockId,
-) -> Result<Reach, StorageError> {
-    let (mut is_final, mut are_healthy) = (false, true);
-    for holder in replicas_of(view, &used.run, block)? {
-        let server = locator.server(holder)?;
-        is_final |= server.as_ref().is_some_and(|server| server.assembles);
-        are_healthy &= server.is_some_and(|server| server.status == ServerStatus::Healthy);
+) -> Result<Reachable, StorageError> {
+    let recorded = replicas_of(view, &used.run, block)?;
+    let holders = Vec::from_iter(reports.listed().filter(|report| {
+        report.runs() && (recorded.contains(&report.server) || report.blocks.contains(block.0))
+    }));
+    let servers = Vec::from_iter(holders.iter().map(|report| report.server));
+    let content = view.content(block)?;
+    let is_complete = content.is_some() || recorded.iter().all(|server| servers.contains(server));
+    let mut block = locator.at_servers(used, block, servers)?;
+    block.content = content.unwrap_or_default().into();
+    for addr in block.shards.iter_mut().flat_map(|shards| &mut shards.locations) {
+        if !holders.iter().any(|report| report.addr == *addr) {
+            addr.clear();
+        }
     }
-    Ok(match (is_final, are_healthy) {
-        (false, _) => Reach::OnlyOld,
-        (true, false) => Reach::NotNow,
-        (true, true) => Reach::All,
-    })
+    Ok(Reachable { block, is_complete })
 }
 
 /// Returns the address of the DataServer that has made a copy, and what the copy must be. Returns `None` if no file

@@ -8,6 +8,7 @@
 //! With `--nocapture`, each test prints its number of cells. With `MINFS_BIN_DIR`, it tries another release.
 
 mod copiers;
+mod disputes;
 mod doors;
 mod old_blocks;
 mod restores;

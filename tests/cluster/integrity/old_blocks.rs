@@ -1,8 +1,8 @@
 //! Blocks whose writer has sent no checksum, as the Java SDK writes them.
 
 use minfs_client::Operation;
+use minfs_client::files::{Files, TransferOptions};
 use minfs_dataserver::testing::{metadata, peer, write};
-use minfs_proto::admin::CheckFilesRequest;
 use minfs_proto::v1::Finalize;
 use tonic::Code;
 
@@ -11,7 +11,7 @@ use super::site::{SERVERS, Site, until_sealed};
 use crate::support::blocks::{content, read_block};
 use crate::support::cluster::{EVENTUALLY, Setup, shared_turn};
 use crate::support::link::Way;
-use crate::support::minfs::{done, ended, got, minfs};
+use crate::support::minfs::{ended, got, minfs};
 use crate::support::wait::until;
 use crate::written_blocks::OldWrite;
 
@@ -49,56 +49,6 @@ async fn they_are_sealed_and_an_old_client_then_gets_no_wrong_replica() {
         }
         assert!(served >= 1);
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn replicas_that_differ_stay_unsealed_until_the_checksum_of_their_file_decides() {
-    let _turn = shared_turn();
-    let mut site = Site::start(setup(), None).await;
-    let (right, wrong, servers) = (content(1, 400_000), content(2, 400_000), site.cluster.servers());
-    let old = OldWrite::begin(&site.cluster, 0, "/f", right.len()).await;
-    // The majority is wrong.
-    for (addr, bytes) in old.block.locations.iter().zip([&wrong, &right, &wrong]) {
-        assert!(
-            write(&peer(addr), metadata(old.block.block_id, &[addr]), bytes)
-                .await
-                .unwrap()
-                .success
-        );
-    }
-    old.finalize(&right).await.unwrap();
-    site.cluster.logged(0, "differ: run `minfs fsck --deep`").await;
-    let counts = site
-        .client
-        .check_files(CheckFilesRequest::default())
-        .await
-        .unwrap()
-        .counts
-        .unwrap();
-    assert_eq!(counts.unsealed_blocks, 1);
-    let read = ended(
-        minfs(
-            &servers,
-            &["get", "/f", &site.cluster.dir().join("got").to_string_lossy()],
-        )
-        .spawn()
-        .unwrap(),
-        "get",
-    );
-    assert!(!read.status.success() || std::fs::read(site.cluster.dir().join("got")).unwrap() == right);
-
-    let deep = ended(minfs(&servers, &["fsck", "--deep"]).spawn().unwrap(), "fsck");
-    assert!(
-        String::from_utf8_lossy(&deep.stdout).contains("/f: can be read, but"),
-        "{deep:?}"
-    );
-    site.data.healthy(&site.client, EVENTUALLY).await;
-    until("the block is sealed", 3 * EVENTUALLY, async || {
-        site.client.locate("/f").await.unwrap().blocks[0].crc32c
-    })
-    .await;
-    done(&servers, &["fsck", "--deep"]);
-    assert!(got(&servers, "/f") == right);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -189,5 +139,23 @@ async fn the_checksum_of_a_file_of_the_former_release_overrules_its_replicas() {
         assert_eq!(found, crc32c::crc32c(&bytes[bytes.len() - BLOCK..]), "{path}");
     }
     assert_eq!(sealed("/3-3").await, None);
+    // No reader gets a part of the damaged file, until an operator asks for what is left of it.
+    let files = Files::new(site.client.clone(), TransferOptions::default());
+    let last_byte = async || {
+        files
+            .open("/3-3")
+            .await
+            .unwrap()
+            .read_at(3 * BLOCK as u64 - 1, 1)
+            .await
+    };
+    until("it is disputed", EVENTUALLY, async || last_byte().await.err()).await;
+    let trusted = minfs(
+        &site.cluster.servers(),
+        &["fsck", "--deep", "--trust", "ds-0", "/3-3"],
+    )
+    .spawn();
+    assert_eq!(ended(trusted.unwrap(), "fsck").status.code(), Some(10));
+    last_byte().await.unwrap();
     assert!(got(&site.cluster.servers(), "/3-2") == content(1, 3 * BLOCK));
 }

@@ -11,6 +11,7 @@ use super::bundle::{Bundle, BundledBlock, DAMAGED};
 use super::index::Index;
 use super::{BUNDLES, Damage, Job, Progress, Report};
 use crate::catalog::Catalog;
+use crate::cipher::Cipher;
 use crate::{BackupLocation, Error, Manifest, Result, blocking};
 
 /// The undamaged blocks of a bundle with their content, sorted by block number.
@@ -55,19 +56,20 @@ impl BackupLocation {
         progress.expect(bundles.iter().map(|(_, blocks)| bytes_of(blocks)).sum());
         let cipher = &self.cipher_of(manifest)?;
         let reports = stream::iter(bundles).map(|(name, wanted)| async move {
-            let (cipher, all_bytes) = (cipher.clone(), bytes_of(&wanted));
-            let found = self
-                .get(&name)
-                .await
-                .map(|found| found.ok_or_else(|| "is missing".to_owned()));
-            let found = self.of_one_object(manifest, found).await?;
-            let (blocks, damage) = blocking(move || {
-                let bundle = found.and_then(|bytes| Bundle::parse(&cipher, &name, bytes));
-                sort_out(&name, &wanted, |block| {
-                    bundle.as_ref().map_err(Clone::clone)?.read(block)
-                })
-            })
-            .await;
+            let all_bytes = bytes_of(&wanted);
+            let (mut blocks, mut damage) = self.read_bundle(manifest, cipher, &name, wanted.clone()).await?;
+            // A bit may have flipped on the way, so only a block that fails twice is damaged.
+            if let Some(first) = damage.take() {
+                let failed = wanted
+                    .into_iter()
+                    .filter(|block| first.blocks.contains(&block.id));
+                let again = self
+                    .read_bundle(manifest, cipher, &name, failed.collect())
+                    .await?;
+                blocks.extend(again.0);
+                blocks.sort_unstable_by_key(|(block, _)| block.id);
+                damage = again.1;
+            }
             let counts = (
                 blocks.len() as u64,
                 blocks
@@ -90,6 +92,29 @@ impl BackupLocation {
             lacking,
         ));
         Ok(all)
+    }
+
+    async fn read_bundle(
+        &self,
+        manifest: &Manifest,
+        cipher: &Cipher,
+        name: &str,
+        wanted: Vec<BundledBlock>,
+    ) -> Result<(Blocks, Option<Damage>)> {
+        let found = self
+            .get(name)
+            .await
+            .map(|found| found.ok_or_else(|| "is missing".to_owned()));
+        let found = self.of_one_object(manifest, found).await?;
+        let cipher = cipher.clone();
+        let name = name.to_owned();
+        let sorted = blocking(move || {
+            let bundle = found.and_then(|bytes| Bundle::parse(&cipher, &name, bytes));
+            sort_out(&name, &wanted, |block| {
+                bundle.as_ref().map_err(Clone::clone)?.read(block)
+            })
+        });
+        Ok(sorted.await)
     }
 
     /// Classifies a failed read by reading the manifest again. If that works, only one object is damaged, and the inner

@@ -54,13 +54,13 @@ use std::time::Duration;
 use minfs_security::hex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-pub use self::blocks::{Delivery, Witnesses};
+pub use self::blocks::{Delivery, Statements, Witnesses, disputed};
 pub use self::content::{Content, Source, attributes_of, md5_of, md5_of_local, plain_mode_of, time_of};
 use self::data_servers::DataServers;
 pub use self::error::TransferError;
 pub use self::local_path::{LocalPath, set_attributes};
 pub use self::open_writes::writes_given_up;
-pub use self::read::{BlockPlace, Fetched, Opened, Verified, Verifier};
+pub use self::read::{Arbiter, BlockPlace, Fetched, FileChecksum, Opened, Verified, Verifier};
 use self::requests::Requests;
 pub use self::temporary::Preserve;
 pub use self::write::{

@@ -74,7 +74,7 @@ fn format_of_upkeep_op(op: &UpkeepOp) -> u32 {
         UpkeepOp::MoveReplica { block, .. } if block.shard().is_some() => WITH_SHARDS,
         UpkeepOp::RequireEncryption(_) | UpkeepOp::SetDataServerEncryption { .. } => WITH_ENCRYPTION,
         UpkeepOp::SkipBlocks { .. } => WITH_SKIPPED_BLOCKS,
-        UpkeepOp::SealBlocks { .. } => WITH_BLOCK_CHECKSUMS,
+        UpkeepOp::SealBlocks { .. } | UpkeepOp::DisputeBlocks { .. } => WITH_BLOCK_CHECKSUMS,
         UpkeepOp::SetReplication { .. } => WITH_SET_REPLICATION,
         UpkeepOp::SetDataServerAssembles { wide: true, .. } => WITH_WIDE_BLOCKS,
         UpkeepOp::SetDataServerAssembles { wide: false, .. } => WITH_PATCHED_BLOCKS,

@@ -258,6 +258,9 @@ fn upkeep_op_to_proto(op: &UpkeepOp) -> pb::command::Op {
         UpkeepOp::AddServedTime { ms } => P::AddServedTime(*ms),
         UpkeepOp::BeginEpoch { skip } => P::BeginEpoch(*skip),
         UpkeepOp::SkipBlocks { skip } => P::SkipBlocks(*skip),
+        UpkeepOp::DisputeBlocks { blocks } => P::DisputeBlocks(pb::DisputeBlocks {
+            blocks: blocks.iter().map(|block| block.0).collect(),
+        }),
         UpkeepOp::SealBlocks { checksums } => P::SealBlocks(pb::SealBlocks {
             checksums: checksums.clone(),
         }),
@@ -412,6 +415,9 @@ fn op_from_proto(op: pb::command::Op) -> Result<Op, DecodeError> {
         P::AddServedTime(ms) => Op::Upkeep(UpkeepOp::AddServedTime { ms }),
         P::SkipBlocks(skip) => Op::Upkeep(UpkeepOp::SkipBlocks { skip }),
         P::SealBlocks(pb::SealBlocks { checksums }) => Op::Upkeep(UpkeepOp::SealBlocks { checksums }),
+        P::DisputeBlocks(pb::DisputeBlocks { blocks }) => Op::Upkeep(UpkeepOp::DisputeBlocks {
+            blocks: blocks.into_iter().map(BlockId).collect(),
+        }),
         P::BeginEpoch(skip) => Op::Upkeep(UpkeepOp::BeginEpoch { skip }),
         P::RaiseFormat(format) => Op::Upkeep(UpkeepOp::RaiseFormat { format }),
         P::ChangeUser(change) => Op::User(user_op_from_proto(change)?),

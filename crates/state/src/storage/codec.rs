@@ -342,26 +342,41 @@ pub fn decode_run(key: &[u8], bytes: &[u8]) -> Result<UsedRun, StorageError> {
     })
 }
 
-/// Encodes a page as its bits and its checksums, all little-endian. This record is no protobuf message, because every
-/// small file rewrites one, and tags would add to its size. Added in format 17.
+/// Encodes a page as its bits, its checksums, and the bits of its disputed blocks if it has any, all little-endian. This
+/// record is no protobuf message, because every small file rewrites one, and tags would add to its size. Added in
+/// format 17.
 pub fn encode_checksum_page(page: &ChecksumPage) -> Vec<u8> {
-    let (present, checksums) = page.parts();
+    let (present, checksums, disputed) = page.parts();
     let mut bytes = Vec::with_capacity(8 + 4 * checksums.len());
     bytes.extend_from_slice(&present.to_le_bytes());
     for checksum in checksums {
         bytes.extend_from_slice(&checksum.to_le_bytes());
+    }
+    if disputed != 0 {
+        bytes.extend_from_slice(&disputed.to_le_bytes());
     }
     bytes
 }
 
 pub fn decode_checksum_page(bytes: &[u8]) -> Result<ChecksumPage, StorageError> {
     let corrupt = || StorageError::Corrupt(format!("page of checksums: {} bytes", bytes.len()));
-    let (present, checksums) = bytes.split_first_chunk::<8>().ok_or_else(corrupt)?;
-    let (checksums, []) = checksums.as_chunks::<4>() else {
-        return Err(corrupt());
+    let (present, rest) = bytes.split_first_chunk::<8>().ok_or_else(corrupt)?;
+    let present = u64::from_le_bytes(*present);
+    let (checksums, rest) = rest
+        .split_at_checked(4 * present.count_ones() as usize)
+        .ok_or_else(corrupt)?;
+    let disputed = match rest {
+        [] => 0,
+        bits => u64::from_le_bytes(bits.try_into().map_err(|_| corrupt())?),
     };
-    let checksums = checksums.iter().copied().map(u32::from_le_bytes).collect();
-    ChecksumPage::from_parts(u64::from_le_bytes(*present), checksums).ok_or_else(corrupt)
+    let checksums = checksums
+        .as_chunks()
+        .0
+        .iter()
+        .copied()
+        .map(u32::from_le_bytes)
+        .collect();
+    ChecksumPage::from_parts(present, checksums, disputed).ok_or_else(corrupt)
 }
 
 pub fn encode_pieces(pieces: &[Piece]) -> Vec<u8> {

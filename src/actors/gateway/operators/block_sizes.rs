@@ -6,7 +6,7 @@ use minfs_proto::admin::{BlockSize, GetBlockSizesRequest, GetBlockSizesResponse,
 use minfs_proto::ids::BlockId;
 use minfs_state::domain::blocks::checksums::ChecksumReader;
 use minfs_state::domain::command::Refusal;
-use minfs_state::domain::state::ALL_OWN;
+use minfs_state::domain::state::{ALL_OWN, Seal};
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::storage::StorageError;
 use minfs_state::storage::tables::StateView;
@@ -83,11 +83,11 @@ fn sizes_of(
         };
         let is_written = state == State::Written;
         let is_foreign = is_written && own_from.is_none_or(|from| block < from.0);
-        let crc32c = checksums
-            .of(view, BlockId(block))?
-            .filter(|_| is_written && !is_foreign);
+        let seal = checksums.seal_of(view, BlockId(block))?;
+        let crc32c = seal.crc32c().filter(|_| is_written && !is_foreign);
         Ok(BlockSize {
             is_foreign,
+            is_disputed: seal == Seal::Disputed,
             crc32c,
             inverted_crc32c: crc32c.map(|crc32c| !crc32c),
             state: state.into(),

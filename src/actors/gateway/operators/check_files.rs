@@ -20,7 +20,7 @@ use minfs_state::domain::access::rights::{Demand, real_path};
 use minfs_state::domain::blocks::checksums::ChecksumReader;
 use minfs_state::domain::command::Refusal;
 use minfs_state::domain::history::kept_files::{self, Position, Walk};
-use minfs_state::domain::state::{Entry, EntryKind};
+use minfs_state::domain::state::{Entry, EntryKind, Seal};
 use minfs_state::domain::upkeep::judge::{Health, Judgement, judge_file};
 use minfs_state::domain::upkeep::replica_map::ReplicaMap;
 use minfs_state::storage::StorageError;
@@ -233,12 +233,15 @@ impl Page {
         let (mut worst, mut corrupt, mut blocks, mut bad_blocks) = (Health::Healthy, false, 0, 0);
         let (mut described, mut scheme) = (Vec::new(), None);
         let (mut checksums, mut unsealed) = (ChecksumReader::default(), 0);
+        let mut disputed = 0;
         let replication = judge_file(view, &self.replica_map, file, |block, index, alike| {
             worst = worst.max(block.health);
             scheme = scheme.or(block.view.scheme);
             blocks += alike;
             let is_damaged = block.view.servers_with(false).next().is_some();
-            if checksums.of(view, block.view.block)?.is_none() {
+            let seal = checksums.seal_of(view, block.view.block)?;
+            disputed += u64::from(seal == Seal::Disputed);
+            if seal.crc32c().is_none() {
                 unsealed += alike;
             }
             corrupt |= is_damaged;
@@ -246,13 +249,14 @@ impl Page {
             if block.health >= Health::UnderReplicated || is_damaged {
                 bad_blocks += alike;
                 if described.len() < BLOCKS_DESCRIBED {
-                    described.push(self.describe(block, index));
+                    described.push(self.describe(block, index, seal));
                 }
             }
             view.spend(1)
         })?;
         self.counts.blocks = self.counts.blocks.saturating_add(blocks);
         self.counts.unsealed_blocks = self.counts.unsealed_blocks.saturating_add(unsealed);
+        self.counts.disputed_blocks += disputed;
         self.counts.bytes = self.counts.bytes.saturating_add(file.size);
         let (count, state) = match worst {
             Health::Healthy => (&mut self.counts.healthy, FileState::FileHealthy),
@@ -281,10 +285,11 @@ impl Page {
         Ok(())
     }
 
-    fn describe(&self, block: Judgement<'_>, index: u64) -> BlockProblem {
+    fn describe(&self, block: Judgement<'_>, index: u64, seal: Seal) -> BlockProblem {
         BlockProblem {
             block_id: block.view.block.0,
             index,
+            is_disputed: seal == Seal::Disputed,
             live: self.named(block.holders()),
             missing: self.named(block.missing()),
             corrupt: self.named(block.view.servers_with(false)),

@@ -178,6 +178,13 @@ impl AdminService for OperatorService {
             .respond(&call, upkeep::fault_tolerance(&self.0, &call).await)
     }
 
+    async fn seal_block(
+        &self,
+        request: Request<admin::SealBlockRequest>,
+    ) -> Result<Response<admin::SealBlockResponse>, Status> {
+        self.0.dispatch(request, upkeep::seal_block).await
+    }
+
     async fn discard_replica(
         &self,
         request: Request<admin::DiscardReplicaRequest>,

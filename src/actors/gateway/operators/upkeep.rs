@@ -1,5 +1,5 @@
-//! Handles `GetUpkeep`, `GetFaultTolerance`, `AllowMassDelete`, `AdmitDataServer` and `DiscardReplica`. They show the
-//! leader's background work, and let operators make the decisions that it waits for.
+//! Handles `GetUpkeep`, `GetFaultTolerance`, `AllowMassDelete`, `AdmitDataServer`, `DiscardReplica` and `SealBlock`.
+//! They show the leader's background work, and let operators make the decisions that it waits for.
 //!
 //! The figures come from three sources: block reports and orders from the DataServer registry, the results of the
 //! latest passes from the scheduler, and the garbage records from the state.
@@ -11,8 +11,12 @@ use minfs_proto::admin::{
     AdmitDataServerResponse, AllowMassDeleteResponse, DataServerUpkeep, GetFaultToleranceResponse,
     GetUpkeepResponse,
 };
-use minfs_proto::admin::{DiscardReplicaRequest, DiscardReplicaResponse};
+use minfs_proto::admin::{
+    DiscardReplicaRequest, DiscardReplicaResponse, SealBlockRequest, SealBlockResponse,
+};
 use minfs_proto::ids::BlockId;
+use minfs_state::domain::blocks::checksums::ChecksumReader;
+use minfs_state::domain::command::Refusal;
 use minfs_state::domain::state::{ServerMode, ServerStatus};
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::domain::upkeep::balance::ServerUse;
@@ -25,6 +29,7 @@ use crate::gateway::call::Call;
 use crate::gateway::neighbours::ask;
 use crate::gateway::status::Failure;
 use crate::scheduler::messages::GcSummary;
+use crate::sealer::{may_be_sealed, seal_op};
 use crate::surveyor::GetTolerance;
 use crate::unix_ms;
 
@@ -169,6 +174,33 @@ pub(super) async fn discard_replica(
     };
     backend.neighbours.registry.discard(call, discard).await?;
     Ok(DiscardReplicaResponse {})
+}
+
+/// Records the checksum that `minfs fsck --deep` has chosen for a block whose replicas differ.
+pub(super) async fn seal_block(
+    backend: &Backend,
+    call: &Call,
+    request: SealBlockRequest,
+) -> Result<SealBlockResponse, Failure> {
+    let SealBlockRequest {
+        block_id,
+        crc32c,
+        guard,
+    } = request;
+    if guard != block_id ^ u64::from(crc32c) {
+        return Err(Refusal::invalid_argument("the request was damaged on its way".to_owned()).into());
+    }
+    backend.confirm_leadership(call).await?;
+    let state = &backend.scanner.state;
+    let block = BlockId(block_id);
+    if state.read(|view| may_be_sealed(view, block))? {
+        backend.propose(call, seal_op(&[(block_id, crc32c)])).await?;
+    }
+    let sealed = state.read(|view| ChecksumReader::default().of(view, block))?;
+    if sealed.is_some_and(|sealed| sealed != crc32c) {
+        return Err(Refusal::about_servers(format!("block {block} has another checksum already")).into());
+    }
+    Ok(SealBlockResponse {})
 }
 
 fn data_server(

@@ -93,6 +93,7 @@ async fn every_state_of_a_file_is_reported() {
     let answer = rig.check("", "", 100).await.unwrap();
     assert_eq!(answer.next, "");
     let counts = FileCounts {
+        disputed_blocks: 0,
         files: 8,
         healthy: 3,
         under_replicated: 2, // readers do not find the fourth replica of `corrupt`
@@ -119,6 +120,7 @@ async fn every_state_of_a_file_is_reported() {
         kept: None,
     };
     let block = |block_id, live: &[u32], missing: &[u32], corrupt: &[u32], surplus: &[u32]| BlockProblem {
+        is_disputed: false,
         block_id,
         index: 0,
         live: at(live),

@@ -288,6 +288,7 @@ impl Secured {
             Rpc::PlaceLostBlocks => {
                 ask!(admin.place_lost_blocks(minfs_proto::admin::PlaceLostBlocksRequest::default()))
             }
+            Rpc::SealBlock => ask!(admin.seal_block(minfs_proto::admin::SealBlockRequest::default())),
             Rpc::DiscardReplica => {
                 ask!(admin.discard_replica(minfs_proto::admin::DiscardReplicaRequest::default()))
             }

@@ -81,7 +81,10 @@ impl Fsck {
             None => None,
         };
         // A DataServer may notice that a replica is gone only when the deep check tries to read it.
-        if result.verdict().is_healthy() && content.as_ref().is_some_and(|it| it.unread_replicas > 0) {
+        let has_found_loss =
+            result.verdict().is_healthy() && content.as_ref().is_some_and(|it| it.unread_replicas > 0);
+        let may_have_sealed = self.deep && result.all().disputed_blocks > 0;
+        if has_found_loss || may_have_sealed {
             result = view::check_files(client, below, max_problems).await?;
         }
         // Ask for the fault tolerance last, so that it reflects any damage that the deep read has found.
@@ -117,7 +120,9 @@ impl Fsck {
                 .for_each(|found| out.line(printable(&found.to_string())));
             print_files(out, &result);
             content.iter().for_each(|content| content.print(out));
-            if matches!(verdict, Verdict::Missing(_)) {
+            if matches!(verdict, Verdict::Missing(_))
+                && (result.all().disputed_blocks == 0 || upkeep.unrepairable > 0)
+            {
                 out.line(format!("{}\n", view::IF_BLOCKS_ARE_LOST));
             }
             print_data_servers(out, &upkeep.data_servers);
@@ -219,10 +224,17 @@ fn print_files(out: &mut Output, result: &FileCheck) {
     ] {
         out.line(format!("  {count:>8} {what}"));
     }
-    let unsealed = counts.unsealed_blocks + result.kept.unsealed_blocks;
+    let disputed = result.all().disputed_blocks;
+    if disputed > 0 {
+        let blocks = counted(disputed, "block is", "blocks are");
+        out.line(format!("{blocks} disputed: a replica may be wrong, so reads fail until `minfs fsck --deep` has chosen one"));
+    }
+    let unsealed = result.all().unsealed_blocks.saturating_sub(disputed);
     if unsealed > 0 {
         let blocks = counted(unsealed, "block has", "blocks have");
-        out.line(format!("{blocks} no checksum yet: the leader records it once all replicas agree, and --deep shows those that differ"));
+        out.line(format!(
+            "{blocks} no checksum yet: the leader records it once all replicas have answered"
+        ));
     }
     let kept = &result.kept;
     if kept.files > 0 {
@@ -269,6 +281,7 @@ fn block_line(block: &BlockProblem, what: &str) -> String {
     let mut line = format!("    block {} (number {})", block.block_id, block.index);
     match block.live.as_slice() {
         [] => line += &format!(": no good {what}"),
+        live if block.is_disputed => line += &format!(": disputed, stored on {}", live.join(" ")),
         live => line += &format!(": good on {}", live.join(" ")),
     }
     for (what, addresses) in [

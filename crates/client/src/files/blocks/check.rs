@@ -15,6 +15,7 @@ use minfs_proto::v1::Block;
 use tokio::time::timeout;
 use tonic::Code;
 
+use crate::files::TransferError;
 use crate::files::data_servers::{DataServers, ReadFailure};
 
 /// How long a reader waits while a DataServer checks a replica whose answer has failed.
@@ -56,6 +57,14 @@ pub(in crate::files) fn damaged_on_the_way(block: u64, at: u64) -> ReadFailure {
     ReadFailure::Mismatch(format!(
         "block {} was damaged on its way, at byte {at}",
         BlockId(block).whole()
+    ))
+}
+
+/// The error for a read of a disputed block.
+#[doc(hidden)]
+pub fn disputed(block: u64) -> TransferError {
+    TransferError::Damaged(format!(
+        "block {block} is disputed, because a replica may be wrong: run `minfs fsck --deep`"
     ))
 }
 

@@ -34,6 +34,7 @@ use futures::stream::{self, BoxStream, StreamExt};
 use minfs_proto::ids::BlockId;
 use minfs_proto::v1::Block;
 
+pub use self::check::disputed;
 pub(super) use self::check::{check, damaged_on_the_way};
 pub(super) use self::codec::{decode, encode_all};
 pub(super) use self::coded::Stripe;
@@ -41,7 +42,7 @@ pub(super) use self::direct::DirectReads;
 use self::patched::PatchedRead;
 pub(super) use self::read::{Piece, StoredRead};
 pub use self::rebuild::Delivery;
-pub use self::survey::Witnesses;
+pub use self::survey::{Statements, Witnesses};
 pub(super) use self::write::{NotStored, Payload};
 use super::{Files, TransferError, pace};
 

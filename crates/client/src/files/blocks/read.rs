@@ -27,7 +27,7 @@ use minfs_proto::v1::Block;
 use minfs_security::link::{Link, Movement};
 use tokio::time::timeout;
 
-use super::check::{check, damaged_on_the_way};
+use super::check::{check, damaged_on_the_way, disputed};
 use super::coded::{CodedRead, Stripe};
 use super::direct::{DirectRead, NotRead};
 use crate::LocalBlock;
@@ -150,6 +150,7 @@ impl StoredRead {
 
     /// Reads the next bytes of the range. If a replica fails, continues with another replica.
     pub(in crate::files) async fn next(&mut self) -> Result<Piece, TransferError> {
+        self.check_undisputed()?;
         if !self.block.content.is_empty() {
             let mut data = BlockData::default();
             data.push(self.block.content.clone());
@@ -167,6 +168,14 @@ impl StoredRead {
                 Err(failure) => self.replica_failed(failure),
             }
         }
+    }
+
+    /// Fails for a disputed block, unless the caller has set the checksum of the content that it wants.
+    fn check_undisputed(&self) -> Result<(), TransferError> {
+        if self.block.is_disputed && self.block.crc32c.is_none() {
+            return Err(disputed(self.block.id));
+        }
+        Ok(())
     }
 
     fn next_boxed(&mut self) -> BoxFuture<'_, Result<Piece, TransferError>> {
@@ -227,6 +236,7 @@ impl StoredRead {
 
     /// Reads all remaining bytes of the range into one `Piece`. If a replica fails, continues with another replica.
     pub(in crate::files) async fn rest(&mut self) -> Result<Piece, TransferError> {
+        self.check_undisputed()?;
         let (mut rest, servers) = (Piece::default(), self.files.data_servers.clone());
         let turn = match self.left() > MAX_BLOCK_BYTES as u64 {
             true => Some(servers.reads.enter(self.left(), self.moved.clone()).await),

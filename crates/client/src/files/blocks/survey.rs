@@ -28,6 +28,40 @@ pub enum Witnesses {
     Reachable,
 }
 
+/// The checksums that the replicas or shards of one block state for it.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Statements {
+    /// The address of each DataServer that has answered, with its checksum.
+    pub checksums: Vec<(String, u32)>,
+    /// Whether every replica or shard has answered.
+    pub is_complete: bool,
+    /// Whether a DataServer could not be asked, so that another attempt may bring more answers.
+    pub is_interrupted: bool,
+}
+
+impl Statements {
+    /// Returns the different checksums.
+    pub fn values(&self) -> BTreeSet<u32> {
+        self.checksums.iter().map(|(_, crc32c)| *crc32c).collect()
+    }
+
+    /// Returns the checksum of the only content that the answering DataServers can deliver for `block`. A content for
+    /// which there are too few shards does not count.
+    pub fn only_content(&self, block: &Block) -> Option<u32> {
+        let needed = scheme_of(block).map_or(1, Scheme::data);
+        let mut values = self.values();
+        values.retain(|value| {
+            self.checksums
+                .iter()
+                .filter(|(_, stated)| stated == value)
+                .count()
+                >= needed
+        });
+        values.pop_first().filter(|_| values.is_empty())
+    }
+}
+
 /// A replica or a shard, as the metadata list it.
 struct Source<'b> {
     number: BlockId,
@@ -112,9 +146,10 @@ impl Files {
         })
     }
 
-    /// Returns the different checksums that the replicas or shards of `block` state, or `None` unless all of them answer.
+    /// Asks all replicas or shards of `block` for their checksums. If the block is sealed, a DataServer that finds another
+    /// checksum sets its replica aside.
     #[doc(hidden)]
-    pub fn stated_checksums<'a>(&'a self, block: &'a Block) -> BoxFuture<'a, Option<BTreeSet<u32>>> {
+    pub fn stated_checksums<'a>(&'a self, block: &'a Block) -> BoxFuture<'a, Statements> {
         Box::pin(async move {
             let sources = sources(block);
             let answers = join_all(
@@ -123,7 +158,15 @@ impl Files {
                     .map(|source| self.data_servers.checksum_of(block, source)),
             )
             .await;
-            answers.into_iter().map(Result::ok).collect()
+            let mut found = Statements::default();
+            for (source, answer) in sources.iter().zip(answers) {
+                match answer {
+                    Ok(crc32c) => found.checksums.push((source.addr.to_owned(), crc32c)),
+                    Err(failure) => found.is_interrupted |= failure.may_pass(),
+                }
+            }
+            found.is_complete = found.checksums.len() == sources.len();
+            found
         })
     }
 

@@ -28,6 +28,7 @@ use self::cursor::Cursor;
 pub use self::get::Fetched;
 use self::located::{Located, Placed};
 use self::pieces::{ReadAhead, pieces};
+pub use self::unsealed::{Arbiter, FileChecksum};
 pub use self::verify::{Verified, Verifier};
 use super::blocks::{BlockRead, Piece};
 use super::{Files, TransferError};

@@ -6,21 +6,22 @@
 //!
 //! A current DataServer quarantines a wrong replica of a sealed block as soon as a read of it fails. Other wrong
 //! replicas are on old DataServers, are parity shards, or belong to blocks that are not sealed (see `unsealed`). With
-//! [`Verifier::repairing`], the verifier asks the leader to replace those.
+//! [`Verifier::repairing`], the verifier asks the leader to replace those, and seals the blocks that it has decided.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::join_all;
-use minfs_proto::admin::DiscardReplicaRequest;
+use minfs_proto::admin::{DiscardReplicaRequest, SealBlockRequest};
 use minfs_proto::ids::BlockId;
+use minfs_proto::shards::Trailer;
 use minfs_proto::v1::{Block, Target};
 use tokio::time::{Instant, sleep};
 
 use super::get::{hash_for, verified};
 use super::located::{Located, Placed, changed};
-use super::unsealed::{Candidate, Candidates, WrongReplica, others_than};
+use super::unsealed::{Candidates, WrongReplica, others_than};
 use crate::Moment;
 use crate::files::blocks::{BlockRead, StoredRead, Stripe, decode, encode_all, stored_blocks};
 use crate::files::data_servers::ReadFailure;
@@ -71,6 +72,10 @@ struct Findings {
     candidates: Candidates,
     /// The replicas that are wrong whichever candidate is right.
     wrong: Vec<WrongReplica>,
+    /// The id and the right checksum of each disputed block that is decided whichever candidate is right.
+    chosen: Vec<(u64, u32)>,
+    /// The operator's choice for the other disputed blocks. It counts only if no candidate is right.
+    salvaged: Vec<(u64, u32)>,
     /// A description of the first block whose replicas or shards differ.
     difference: Option<String>,
     /// Whether replicas differ of which neither a checksum nor the operator says which is right.
@@ -154,6 +159,8 @@ impl Verifier {
             verified: mut found,
             candidates,
             mut wrong,
+            mut chosen,
+            salvaged,
             difference,
             is_undecided,
         } = self.compare(file, &read).await?;
@@ -167,25 +174,31 @@ impl Verifier {
         let judged = candidates
             .0
             .into_iter()
-            .map(|Candidate { hash, wrong }| Ok((verified(file, hash)?, wrong)));
-        let (fetched, of_candidate) = match judged.reduce(Result::or) {
+            .map(|it| Ok((verified(file, it.hash.clone())?, it)));
+        let (fetched, right) = match judged.reduce(Result::or) {
             Some(Ok(right)) => right,
             Some(Err(error)) if difference.is_none() => return Err(error),
-            Some(Err(_)) | None => return Err(TransferError::Damaged(damaged(""))),
+            Some(Err(_)) | None => {
+                self.seal(&salvaged).await?;
+                return Err(TransferError::Damaged(damaged(
+                    "; no choice of replicas matches the checksum of the file",
+                )));
+            }
         };
         found.has_checksum |= fetched.verified;
-        wrong.extend(of_candidate);
+        wrong.extend(right.wrong);
+        chosen.extend(right.chosen);
         if !self.repairs && difference.is_some() {
             return Err(TransferError::Damaged(damaged("")));
         }
         if is_undecided {
             found.dispute = Some(damaged(""));
         }
+        let not_replaced =
+            |error| TransferError::Damaged(damaged(&format!("; it cannot be replaced: {error}")));
+        self.seal(&chosen).await.map_err(not_replaced)?;
         for replica in &wrong {
-            let discarded = self.discard(replica).await;
-            discarded.map_err(|error| {
-                TransferError::Damaged(damaged(&format!("; it cannot be replaced: {error}")))
-            })?;
+            self.discard(replica).await.map_err(not_replaced)?;
         }
         if !wrong.is_empty() {
             self.await_heartbeats(&wrong).await?;
@@ -195,6 +208,27 @@ impl Verifier {
             .extend(wrong.into_iter().map(|it| (BlockId(it.id).whole().0, it.address)));
         found.unread_replicas = found.unread.len() as u64;
         Ok(found)
+    }
+
+    /// Asks the leader to record these checksums of blocks.
+    async fn seal(&self, blocks: &[(u64, u32)]) -> crate::Result<()> {
+        for &(block_id, crc32c) in blocks {
+            let request = SealBlockRequest {
+                block_id,
+                crc32c,
+                guard: block_id ^ u64::from(crc32c),
+            };
+            match crate::rpc::seal_block(&self.files.client, request).await {
+                // Release 0.6.0 keeps no checksums of blocks, and deletes a wrong replica without one.
+                Ok(_)
+                | Err(crate::Error::Server {
+                    code: tonic::Code::Unimplemented,
+                    ..
+                }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
     }
 
     /// Asks the leader to delete a wrong replica. Retries for a while, because the leader refuses until the DataServers
@@ -248,6 +282,8 @@ impl Verifier {
             },
             candidates: Candidates::new(hash_for(&file.node, false)),
             wrong: Vec::new(),
+            chosen: Vec::new(),
+            salvaged: Vec::new(),
             difference: None,
             is_undecided: false,
         };
@@ -291,7 +327,17 @@ impl Verifier {
                 read(stored.size, count).await;
             }
             if is_patched && has_checksum && lost.is_none() {
-                let mut whole = BlockRead::new(self.files.clone(), block, 0..block.size);
+                let mut block = block.clone();
+                for stored in block
+                    .extents
+                    .iter_mut()
+                    .filter_map(|extent| extent.stored.as_mut())
+                {
+                    let chosen = found.chosen.iter().find(|(id, _)| *id == stored.id);
+                    stored.crc32c = stored.crc32c.or(chosen.map(|(_, crc32c)| *crc32c));
+                    stored.is_disputed = false;
+                }
+                let mut whole = BlockRead::new(self.files.clone(), &block, 0..block.size);
                 found
                     .candidates
                     .add(&whole.rest().await.map_err(|error| error.of_file(name))?.data);
@@ -314,28 +360,24 @@ impl Verifier {
         is_hashed: bool,
         found: &mut Findings,
     ) -> Result<u64, TransferError> {
-        let (data, count) = match Stripe::of(&self.files, block) {
+        if let Some(stripe) = Stripe::of(&self.files, block) {
+            self.compare_shards(name, block, &stripe, is_hashed, found)
+                .await?;
             // Count the block as two replicas read, because all its shards together are smaller than that.
-            Some(stripe) => (
-                self.compare_shards(name, block, &stripe, is_hashed, found)
-                    .await?,
-                2,
-            ),
-            None => {
-                let mut replicas = self.replicas(block, found).await;
-                let count = replicas.len().max(1) as u64;
-                if replicas
-                    .iter()
-                    .any(|(_, data)| data.crc32c != replicas[0].1.crc32c)
-                {
-                    self.choose(block.id, &replicas, is_hashed, found);
-                    return Ok(count);
-                }
-                match replicas.pop() {
-                    Some((_, data)) => (data, count),
-                    None => (self.read_any(name, block, found).await?, count),
-                }
-            }
+            return Ok(2);
+        }
+        let mut replicas = self.replicas(block, found).await;
+        let count = replicas.len().max(1) as u64;
+        if replicas
+            .iter()
+            .any(|(_, data)| block.is_disputed || data.crc32c != replicas[0].1.crc32c)
+        {
+            self.choose(block.id, &replicas, is_hashed, found);
+            return Ok(count);
+        }
+        let data = match replicas.pop() {
+            Some((_, data)) => data,
+            None => self.read_any(name, block, found).await?,
         };
         if is_hashed {
             found.candidates.add(&data);
@@ -363,29 +405,36 @@ impl Verifier {
         }
     }
 
-    /// Records that the `replicas` of the unsealed block `id` differ. The file's checksum decides between them if it can,
+    /// Records that the unsealed block `id` is disputed. The file's checksum decides between its `replicas` if it can,
     /// and otherwise the trusted DataServer.
     fn choose(&self, id: u64, replicas: &[(&String, BlockData)], is_hashed: bool, found: &mut Findings) {
         let each = replicas
             .iter()
             .map(|(address, data)| format!("{:08x} on {address}", data.crc32c));
         let each = Vec::from_iter(each).join(", ");
+        let first = replicas[0].1.crc32c;
+        let agree = replicas.iter().all(|(_, data)| data.crc32c == first);
+        let verdict = if agree { "may all be wrong" } else { "differ" };
         found
             .difference
-            .get_or_insert(format!("the replicas of block {id} differ: CRC-32C {each}"));
-        if is_hashed {
-            return found.candidates.add_either(id, replicas);
-        }
-        match replicas
+            .get_or_insert(format!("the replicas of block {id} {verdict}: CRC-32C {each}"));
+        let trusted = replicas
             .iter()
-            .find(|(address, _)| Some(*address) == self.trusted.as_ref())
-        {
-            Some((_, trusted)) => found.wrong.extend(others_than(id, replicas, trusted.crc32c)),
-            None => found.is_undecided = true,
+            .find(|(address, _)| Some(*address) == self.trusted.as_ref());
+        let trusted = trusted.map(|(_, data)| data.crc32c);
+        if is_hashed {
+            let only = (agree && self.trusted.is_some()).then_some(first);
+            found.salvaged.extend(trusted.or(only).map(|crc32c| (id, crc32c)));
+            found.candidates.add_either(id, replicas);
+        } else if let Some(crc32c) = trusted {
+            found.wrong.extend(others_than(id, replicas, crc32c));
+            found.chosen.push((id, crc32c));
+        } else {
+            found.is_undecided = true;
         }
     }
 
-    /// Compares all shards of an erasure-coded block, and returns the block's content.
+    /// Compares all shards of an erasure-coded block.
     async fn compare_shards(
         &self,
         name: &str,
@@ -393,7 +442,7 @@ impl Verifier {
         stripe: &Stripe,
         is_hashed: bool,
         found: &mut Findings,
-    ) -> Result<BlockData, TransferError> {
+    ) -> Result<(), TransferError> {
         let reads = stripe.locations.iter().enumerate().map(async |(index, addr)| {
             match self.is_skipped(addr).await {
                 true => Err(ReadFailure::NotFound),
@@ -403,7 +452,18 @@ impl Verifier {
         let reads = stripe.locations.iter().zip(join_all(reads).await);
         let shards =
             Vec::from_iter(reads.map(|(addr, read)| self.noted(block, addr, read, &mut found.verified)));
-        let data = match decode(stripe.scheme, block.size, block.crc32c, &shards) {
+        // If the shards of an unsealed block can be decoded in two ways, take the way of the trusted DataServer.
+        let trusted = stripe
+            .locations
+            .iter()
+            .position(|addr| Some(addr) == self.trusted.as_ref());
+        let trusted = trusted
+            .and_then(|index| shards[index].as_ref())
+            .and_then(|shard| {
+                let trailer = shard.get(stripe.scheme.part_bytes(block.size) as usize..)?;
+                Some(Trailer::decode(stripe.scheme, trailer)?.block_crc32c())
+            });
+        let data = match decode(stripe.scheme, block.size, block.crc32c.or(trusted), &shards) {
             Some(data) => data,
             None => stripe.decode(&[]).await.map_err(|error| error.of_file(name))?,
         };
@@ -428,16 +488,27 @@ impl Verifier {
                 });
             }
         }
-        // Without any checksum, the other shards could be the right ones if they suffice for a block of their own.
-        let is_certain = block.crc32c.is_some() || is_hashed || wrong.len() < stripe.scheme.data();
-        if is_certain
-            || self.trusted.is_some() && wrong.iter().all(|it| Some(&it.address) != self.trusted.as_ref())
-        {
-            found.wrong.extend(wrong);
-        } else {
-            found.is_undecided = true;
+        if is_hashed {
+            found.candidates.add(&data);
         }
-        Ok(data)
+        if block.is_disputed || block.crc32c.is_none() && !wrong.is_empty() {
+            found
+                .difference
+                .get_or_insert(format!("the shards of block {} may all be wrong", block.id));
+            // Without any checksum, the other shards could be the right ones if they suffice for a block of their own.
+            let unread = shards.iter().filter(|shard| shard.is_none()).count();
+            let is_only_content = !wrong.is_empty() && wrong.len() + unread < stripe.scheme.data();
+            if !(is_hashed || is_only_content || trusted == Some(data.crc32c)) {
+                found.is_undecided = true;
+                return Ok(());
+            }
+            found.chosen.push((block.id, data.crc32c));
+            found
+                .salvaged
+                .extend(self.trusted.as_ref().map(|_| (block.id, data.crc32c)));
+        }
+        found.wrong.extend(wrong);
+        Ok(())
     }
 
     /// Returns the data of a successful read from `addr`. If the read failed, records the failure in `found` and

@@ -230,6 +230,7 @@ pub(super) fn perform_upkeep_op<T: Tables>(
             Some(shard) => coding::move_shard(tables, shard, *from, *to),
             None => replicas::move_replica(tables, *block, *from, *to),
         },
+        UpkeepOp::DisputeBlocks { blocks } => checksums::dispute(tables, blocks),
         UpkeepOp::SealBlocks { checksums: lists } => checksums::seal_written(tables, lists),
         UpkeepOp::SetErasure(erasure) => coding::set_erasure(tables, *erasure),
         UpkeepOp::SetStorage { runs } => coding::set_storage(tables, runs),

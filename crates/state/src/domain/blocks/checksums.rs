@@ -4,7 +4,7 @@
 //! splitting a run or counting its references never touches them, and the blocks of many small files share a record.
 //!
 //! A writer sends the checksums with the command that completes its write. The leader seals the blocks of old clients
-//! and earlier releases later, once their replicas agree.
+//! and earlier releases later, or marks them as [disputed](Seal::Disputed).
 //!
 //! Invariants:
 //!
@@ -19,7 +19,7 @@ use minfs_proto::v1::BlockChecksums;
 
 use crate::domain::command::{Applied, Outcome};
 use crate::domain::formats::WITH_BLOCK_CHECKSUMS;
-use crate::domain::state::{ChecksumPage, OpenWrite, UsedRun, WriteState};
+use crate::domain::state::{ChecksumPage, OpenWrite, Seal, UsedRun, WriteState};
 use crate::domain::tables::{ReadTables, Tables};
 
 /// Looks up the checksums of blocks. It keeps the last page, because callers ask for consecutive blocks.
@@ -32,6 +32,14 @@ impl ChecksumReader {
     /// # Errors
     /// Fails if the tables cannot be read.
     pub fn of<T: ReadTables>(&mut self, tables: &T, block: BlockId) -> Result<Option<u32>, T::Error> {
+        Ok(self.seal_of(tables, block)?.crc32c())
+    }
+
+    /// Returns what the metadata know about the content of `block`.
+    ///
+    /// # Errors
+    /// Fails if the tables cannot be read.
+    pub fn seal_of<T: ReadTables>(&mut self, tables: &T, block: BlockId) -> Result<Seal, T::Error> {
         let number = block.0 / ChecksumPage::BLOCKS;
         let page = match self.0.take() {
             Some((known, page)) if known == number => page,
@@ -41,11 +49,11 @@ impl ChecksumReader {
     }
 }
 
-/// Sets the checksum of each block in `blocks` to what `change` returns for the block and its present checksum.
+/// Sets the seal of each block in `blocks` to what `change` returns for the block and its present seal.
 fn update<T: Tables>(
     tables: &mut T,
     blocks: Range<u64>,
-    change: impl Fn(u64, Option<u32>) -> Option<u32>,
+    change: impl Fn(u64, Seal) -> Seal,
 ) -> Result<(), T::Error> {
     if blocks.is_empty() || tables.counters()?.format < WITH_BLOCK_CHECKSUMS {
         return Ok(());
@@ -75,8 +83,8 @@ fn seal_in<T: Tables>(tables: &mut T, list: &BlockChecksums, used: &UsedRun) -> 
         .saturating_add(list.crc32c.len() as u64)
         .min(used.run.first.0 + used.run.count);
     update(tables, first..end, |block, old| {
-        let kept = old.filter(|_| used.storage().is_stored());
-        kept.or(Some(list.crc32c[(block - first) as usize]))
+        let kept = old.crc32c().filter(|_| used.storage().is_stored());
+        Seal::Sealed(kept.unwrap_or(list.crc32c[(block - first) as usize]))
     })
 }
 
@@ -109,7 +117,7 @@ pub(crate) fn seal_staged<T: Tables>(
 
 /// Records the checksum of a new block with inline content.
 pub(crate) fn seal_inline<T: Tables>(tables: &mut T, block: BlockId, crc32c: u32) -> Result<(), T::Error> {
-    update(tables, block.0..block.0 + 1, |_, _| Some(crc32c))
+    update(tables, block.0..block.0 + 1, |_, _| Seal::Sealed(crc32c))
 }
 
 /// Records the checksums that the leader has found for written blocks. Skips blocks that are sealed, or not in use.
@@ -123,7 +131,22 @@ pub(crate) fn seal_written<T: Tables>(tables: &mut T, lists: &[BlockChecksums]) 
     Ok(Ok(Outcome::Changed))
 }
 
-/// Removes the checksums of `blocks`.
+/// Marks written blocks as disputed. Skips blocks that are sealed, or not in use.
+pub(crate) fn dispute<T: Tables>(tables: &mut T, blocks: &[BlockId]) -> Result<Applied, T::Error> {
+    for &block in blocks {
+        if tables
+            .run_of(block)?
+            .is_some_and(|used| used.storage().is_stored())
+        {
+            update(tables, block.0..block.0 + 1, |_, old| {
+                old.crc32c().map_or(Seal::Disputed, Seal::Sealed)
+            })?;
+        }
+    }
+    Ok(Ok(Outcome::Changed))
+}
+
+/// Removes the checksums and the disputes of `blocks`.
 pub(crate) fn unseal<T: Tables>(tables: &mut T, blocks: Range<u64>) -> Result<(), T::Error> {
-    update(tables, blocks, |_, _| None)
+    update(tables, blocks, |_, _| Seal::Unsealed)
 }

@@ -67,10 +67,15 @@ pub enum UpkeepOp {
         /// The blocks with their new DataServers. Each element covers a finalized block run, or a part of one.
         runs: Vec<BlockRun>,
     },
-    /// Records the checksums of written blocks that have none. The leader has found that all their replicas agree.
+    /// Records the checksums of written blocks that have none. This ends their disputes.
     SealBlocks {
         /// The checksums. Each list lies within one block run.
         checksums: Vec<BlockChecksums>,
+    },
+    /// Marks written blocks without a checksum as [disputed](crate::domain::state::Seal::Disputed).
+    DisputeBlocks {
+        /// The blocks.
+        blocks: Vec<BlockId>,
     },
     /// Changes the replication factor of blocks, regardless of which files use them.
     SetReplication {
@@ -226,6 +231,7 @@ impl UpkeepOp {
             UpkeepOp::PlaceBlocks { runs } | UpkeepOp::SetStorage { runs } => {
                 runs.iter().map(|run| 32 + 5 * run.servers.len()).sum()
             }
+            UpkeepOp::DisputeBlocks { blocks } => 8 * blocks.len(),
             UpkeepOp::SealBlocks { checksums } => size_of_checksums(checksums),
             UpkeepOp::SetReplication { runs, .. } => 20 * runs.len(),
             UpkeepOp::TidySessions { ended, .. } => 10 * ended.len(),

@@ -153,6 +153,28 @@ pub enum GarbageReason {
     Orphaned,
 }
 
+/// What the metadata know about the content of a stored block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Seal {
+    /// The writer has sent no checksum, and the leader has not found one yet.
+    Unsealed,
+    /// The block has no checksum, and a read could give wrong bytes: its replicas differ, or its file does not match the
+    /// file's checksum. Readers refuse the block until it is sealed.
+    Disputed,
+    /// The CRC-32C of the whole block.
+    Sealed(u32),
+}
+
+impl Seal {
+    /// Returns the checksum of a sealed block.
+    pub fn crc32c(self) -> Option<u32> {
+        match self {
+            Seal::Sealed(crc32c) => Some(crc32c),
+            Seal::Unsealed | Seal::Disputed => None,
+        }
+    }
+}
+
 /// The writers' checksums of [`ChecksumPage::BLOCKS`] consecutive blocks. The key of the record is the number of its
 /// first block, divided by that constant.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -161,20 +183,28 @@ pub struct ChecksumPage {
     present: u64,
     /// One CRC-32C for each set bit.
     checksums: Vec<u32>,
+    /// One bit for each block. A set bit means that the block is disputed.
+    disputed: u64,
 }
 
 impl ChecksumPage {
     /// The number of blocks in a page.
     pub const BLOCKS: u64 = u64::BITS as u64;
 
-    /// Builds a page from its stored parts. Returns `None` unless there is one checksum for each bit in `present`.
-    pub fn from_parts(present: u64, checksums: Vec<u32>) -> Option<ChecksumPage> {
-        (checksums.len() == present.count_ones() as usize).then_some(ChecksumPage { present, checksums })
+    /// Builds a page from its stored parts. Returns `None` unless there is one checksum for each bit in `present`, and
+    /// none for a disputed block.
+    pub fn from_parts(present: u64, checksums: Vec<u32>, disputed: u64) -> Option<ChecksumPage> {
+        let is_valid = checksums.len() == present.count_ones() as usize && present & disputed == 0;
+        is_valid.then_some(ChecksumPage {
+            present,
+            checksums,
+            disputed,
+        })
     }
 
-    /// Returns the bits that say which blocks have a checksum, and those checksums.
-    pub fn parts(&self) -> (u64, &[u32]) {
-        (self.present, &self.checksums)
+    /// Returns the bits that say which blocks have a checksum, those checksums, and the bits of the disputed blocks.
+    pub fn parts(&self) -> (u64, &[u32], u64) {
+        (self.present, &self.checksums, self.disputed)
     }
 
     /// Returns the bit of `block`, and the position that its checksum has or would have.
@@ -183,22 +213,33 @@ impl ChecksumPage {
         (bit, (self.present & (bit - 1)).count_ones() as usize)
     }
 
-    /// Returns the checksum of `block`, which must belong to this page.
-    pub fn get(&self, block: BlockId) -> Option<u32> {
+    /// Returns the seal of `block`, which must belong to this page.
+    pub fn get(&self, block: BlockId) -> Seal {
         let (bit, at) = self.place(block);
-        (self.present & bit != 0).then(|| self.checksums[at])
+        if self.present & bit != 0 {
+            Seal::Sealed(self.checksums[at])
+        } else if self.disputed & bit != 0 {
+            Seal::Disputed
+        } else {
+            Seal::Unsealed
+        }
     }
 
-    /// Sets or removes the checksum of `block`, which must belong to this page.
-    pub fn set(&mut self, block: BlockId, checksum: Option<u32>) {
+    /// Sets the seal of `block`, which must belong to this page.
+    pub fn set(&mut self, block: BlockId, seal: Seal) {
         let (bit, at) = self.place(block);
         if self.present & bit != 0 {
             self.checksums.remove(at);
-            self.present &= !bit;
         }
-        if let Some(checksum) = checksum {
-            self.checksums.insert(at, checksum);
-            self.present |= bit;
+        self.present &= !bit;
+        self.disputed &= !bit;
+        match seal {
+            Seal::Unsealed => {}
+            Seal::Disputed => self.disputed |= bit,
+            Seal::Sealed(checksum) => {
+                self.checksums.insert(at, checksum);
+                self.present |= bit;
+            }
         }
     }
 }

@@ -23,7 +23,7 @@ mod user;
 mod version;
 
 pub use blocks::{
-    BlockRun, ChecksumPage, Erasure, Extent, Garbage, GarbageReason, OpenWrite, UsedRun, WriteState,
+    BlockRun, ChecksumPage, Erasure, Extent, Garbage, GarbageReason, OpenWrite, Seal, UsedRun, WriteState,
 };
 pub use corrections::{CLOCK_TOLERANCE_MS, Corrections};
 pub use data_server::{ALL_OWN, DataServer, ServerMode, ServerStatus};

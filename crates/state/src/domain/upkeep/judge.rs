@@ -41,10 +41,11 @@ use minfs_proto::ids::ServerId;
 use minfs_proto::shards::Scheme;
 
 use super::replica_map::{BlockView, Fragment, ReplicaMap, ReportedServer};
+use crate::domain::blocks::checksums::ChecksumReader;
 use crate::domain::blocks::extents::stored_runs;
 use crate::domain::blocks::failure_domains::spread;
 use crate::domain::blocks::pieces::runs_of;
-use crate::domain::state::{Entry, ServerStatus, Storage};
+use crate::domain::state::{Entry, Seal, ServerStatus, Storage};
 use crate::domain::tables::ReadTables;
 
 /// A report is expected to contain a new block only if it arrives more than this many milliseconds after the block was
@@ -367,7 +368,8 @@ impl<'j> Judgement<'j> {
 /// Judges all stored blocks that hold the bytes of `file`, and returns the file's highest replication factor.
 ///
 /// `visit` receives each judgement, the block's index in the file, and the number of blocks that the judgement
-/// represents. That number exceeds 1 when a long range of unreported blocks is sampled.
+/// represents. That number exceeds 1 when a long range of unreported blocks is sampled. A disputed block is
+/// [`Health::Missing`], because readers refuse it.
 ///
 /// # Errors
 /// Fails if the tables cannot be read or `visit` returns an error.
@@ -378,6 +380,7 @@ pub fn judge_file<T: ReadTables>(
     mut visit: impl FnMut(Judgement<'_>, u64, u64) -> Result<(), T::Error>,
 ) -> Result<u32, T::Error> {
     let (mut replication, mut before) = (0, 0);
+    let mut checksums = ChecksumReader::default();
     for used in runs_of(tables, file) {
         let used = used?;
         let (first, count) = (used.run.first, used.run.count);
@@ -388,7 +391,11 @@ pub fn judge_file<T: ReadTables>(
             let mut views = replica_map.views(&stored.run, &moved);
             while let Some((view, alike)) = views.next_alike() {
                 let index = before + (block.0 - first.0) + (view.block.0 - stored.run.first.0);
-                visit(judge(replica_map, view, stored.storage()), index, alike)?;
+                let mut judged = judge(replica_map, view, stored.storage());
+                if checksums.seal_of(tables, view.block)? == Seal::Disputed {
+                    judged.health = Health::Missing;
+                }
+                visit(judged, index, alike)?;
             }
         }
         before += count;

@@ -8,6 +8,7 @@ use super::*;
 use crate::domain::blocks::checksums::ChecksumReader;
 use crate::domain::formats::WITH_BLOCK_CHECKSUMS;
 use crate::domain::state::ChecksumPage;
+use crate::domain::state::Seal::{Disputed, Sealed, Unsealed};
 
 fn of_format(dir: &Path, format: u32) -> Storage {
     let mut storage = with_servers(dir);
@@ -50,6 +51,38 @@ fn recorded(storage: &Storage, blocks: std::ops::Range<u64>) -> Vec<Option<u32>>
             .collect()
     };
     storage.reader().read(read).unwrap()
+}
+
+#[test]
+fn a_dispute_ends_with_a_seal_and_never_replaces_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut storage = of_format(dir.path(), WITH_BLOCK_CHECKSUMS);
+    let (inode, first) = allocated(apply_op(&mut storage, stage("/f", 3, 1, &[1, 2])));
+    let blocks = Vec::from_iter((first..first + 4).map(BlockId));
+    let mut after = |op: Op| {
+        apply_op(&mut storage, op).unwrap();
+        let read = |view: &StateView<'_>| {
+            blocks
+                .iter()
+                .map(|block| ChecksumReader::default().seal_of(view, *block))
+                .collect::<Result<Vec<_>, _>>()
+        };
+        storage.reader().read(read).unwrap()
+    };
+    let dispute = || {
+        UpkeepOp::DisputeBlocks {
+            blocks: blocks.clone(),
+        }
+        .into()
+    };
+    assert_eq!(after(dispute()), [Unsealed; 4], "the write is open");
+    after(finalize_staged("/f", inode, 3, first));
+    after(seal(first + 1, [7]));
+    assert_eq!(after(dispute()), [Disputed, Sealed(7), Disputed, Unsealed]);
+    assert_eq!(
+        after(seal(first, [5])),
+        [Sealed(5), Sealed(7), Disputed, Unsealed]
+    );
 }
 
 #[test]
@@ -129,12 +162,16 @@ fn inline_content_is_compared_with_its_checksum_and_sealed_from_format_17_on() {
 #[test]
 fn the_encoding_of_checksums_does_not_change() {
     let mut page = ChecksumPage::default();
-    page.set(BlockId(64 + 9), Some(0x0403_0201));
-    page.set(BlockId(64), Some(5));
+    page.set(BlockId(64 + 9), Sealed(0x0403_0201));
+    page.set(BlockId(64), Sealed(5));
     let golden = b"\x01\x02\0\0\0\0\0\0\x05\0\0\0\x01\x02\x03\x04";
     assert_eq!(codec::encode_checksum_page(&page), golden, "{BUMP}");
     assert_eq!(codec::decode_checksum_page(golden).unwrap(), page);
     assert!(codec::decode_checksum_page(&golden[..12]).is_err());
+    page.set(BlockId(64 + 2), Disputed);
+    let golden = [&golden[..], b"\x04\0\0\0\0\0\0\0"].concat();
+    assert_eq!(codec::encode_checksum_page(&page), golden, "{BUMP}");
+    assert_eq!(codec::decode_checksum_page(&golden).unwrap(), page);
 
     // 1 first_block, 2 crc32c
     let list: &[u8] = b"\x08\x03\x12\x04\x05\0\0\0";

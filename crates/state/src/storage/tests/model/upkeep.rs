@@ -60,6 +60,7 @@ impl Model {
             | UpkeepOp::SetDataServerEncryption { .. }
             | UpkeepOp::SetStorage { .. }
             | UpkeepOp::SealBlocks { .. }
+            | UpkeepOp::DisputeBlocks { .. }
             | UpkeepOp::PlaceBlocks { .. } => {
                 panic!("tested by example")
             }
