@@ -81,6 +81,12 @@ def all_parts(full: bool) -> dict[str, Part]:
             tools="fuse network",
             root=True,
         ),
+        "office": Part(
+            "undo after LibreOffice and vim; smbtorture and a large listing through Samba, beside ext4",
+            ignored(cluster, "hardware::office_programs"),
+            tools="fuse network ext4 office",
+            root=True,
+        ),
         "disks": Part(
             "a server with several loop devices; more seeds for the simulation of erasure coding, and faults while it codes",
             ignored(cluster, "hardware::several_disks"),

@@ -28,6 +28,7 @@ pub mod auditor;
 pub mod data_servers;
 pub mod delivery;
 pub mod gateway;
+pub mod key_uses;
 pub mod proposer;
 pub mod raft_node;
 pub mod registrar;

@@ -18,6 +18,7 @@ use crate::actors::gateway::{
     self, AuditorClient, GatewayActor, GatewayNeighbours, GatewaySettings, MembershipClient, RaftNodeClient,
     RegistryClient, SchedulerClient, StoreClient,
 };
+use crate::actors::key_uses::KeyUses;
 use crate::actors::raft_node::consensus::Openraft;
 use crate::actors::raft_node::messages::LeadershipChanged;
 use crate::actors::raft_node::{RaftNodeActor, RaftNodeSettings};
@@ -93,6 +94,7 @@ impl Actors {
         start_deliveries(core, &raft_node, &leadership);
         start_sealer(core, &raft_node, &data_servers, &leadership);
         let neighbours = GatewayNeighbours {
+            key_uses: KeyUses::start(core.reader.clone(), raft_node.clone().recipient()),
             leadership,
             members: core.members.subscribe(),
             membership,

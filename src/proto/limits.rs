@@ -83,6 +83,17 @@ pub fn check_user_name(name: &str) -> Result<(), String> {
     }
 }
 
+/// Checks the label of a key.
+///
+/// # Errors
+/// Returns a message that states the rule.
+pub fn check_key_label(label: &str) -> Result<(), String> {
+    if label.len() > 100 || label.contains(char::is_control) {
+        return Err("the label of a key has at most 100 bytes, and no control characters".to_owned());
+    }
+    Ok(())
+}
+
 /// Checks the id of a key.
 ///
 /// # Errors

@@ -12,7 +12,7 @@ use minfs_daemon::addresses::parse_listen;
 use minfs_daemon::{durable, listener};
 use minfs_proto::address::HostPort;
 use minfs_proto::admin::Entrance;
-use minfs_security::{Https, OwnAuthority, OwnCertificate, Role, Secrets};
+use minfs_security::{Https, OwnAuthority, OwnCertificate, Role, Secrets, ca_bundle};
 use tokio::net::TcpListener;
 
 use super::relay::{Relay, Targets};
@@ -33,7 +33,7 @@ pub(super) struct Network {
     pub https: Https,
     /// The addresses and the CA certificate that go into invitations.
     pub entrance: Entrance,
-    /// The file with the CA certificate, for programs on this machine. It is `None` if the file could not be written.
+    /// The CA bundle for S3 clients on this machine. It is `None` if the file could not be written.
     pub ca_file: Option<std::path::PathBuf>,
     certificate: OwnCertificate,
     listener: TcpListener,
@@ -88,17 +88,21 @@ impl Network {
                 .is_some_and(|host| !https.is_public(host)),
             endpoint,
         };
-        let file = dir.join("ca.pem");
-        let stored = match std::fs::read_to_string(&file).is_ok_and(|stored| stored == entrance.ca) {
-            true => Ok(()),
-            false => durable::replace_file(&file, entrance.ca.as_bytes()),
+        let store = |name: &str, text: &str| {
+            let file = dir.join(name);
+            if !std::fs::read_to_string(&file).is_ok_and(|stored| stored == text) {
+                durable::replace_file(&file, text.as_bytes())?;
+            }
+            std::io::Result::Ok(file)
         };
+        let bundle = ca_bundle::with_public_authorities(&entrance.ca);
+        let stored = store("ca.pem", &entrance.ca).and_then(|_| store(ca_bundle::FILE, &bundle));
         let stored = stored.inspect_err(|error| say(&format!("warning: {error}")));
         Ok(Some(Network {
             host,
             https,
             entrance,
-            ca_file: stored.is_ok().then_some(file),
+            ca_file: stored.ok(),
             // The relay's certificate names no host, so it works at any address, even behind port forwarding. That is
             // safe because only this server has certificates from this CA.
             certificate: authority.certificate(Role::MetaServer, Vec::new())?,

@@ -1,12 +1,13 @@
 //! Runs the suites in `tests/hardware/`. `tests/faults/slow_disks.rs` has the elections.
 
+use std::path::Path;
 use std::process::Command;
 
 use crate::support::cluster::shared_turn;
 use crate::support::mount::MountPoints;
 use crate::support::process::program;
 use crate::support::s3::modules;
-use crate::support::skip::root_or_skip;
+use crate::support::skip::{root_or_skip, skip};
 
 /// Without `tests`, all of the suite.
 fn run(suite: &str, tests: &[&str]) {
@@ -39,6 +40,39 @@ fn an_office() {
     if modules().is_some() {
         run("office", &[]);
     }
+}
+
+#[test]
+fn colleagues_on_laptops() {
+    let tests = [
+        "a_laptop_leaves_and_returns",
+        "every_file_is_hers_and_other_accounts_stay_out",
+        "undo_brings_back_the_previous_content",
+        "the_ca_bundle_outlasts_a_public_certificate",
+    ];
+    run("colleagues", &tests);
+}
+
+#[test]
+fn colleagues_with_samba_and_a_browser() {
+    if !["/usr/sbin/smbd", "/usr/bin/chromium"]
+        .iter()
+        .all(|path| Path::new(path).exists())
+    {
+        return skip("Samba or Chromium is missing: run `scripts/setup.sh samba browser`");
+    }
+    run("colleagues", &["three_people_edit_undo_and_lose_a_laptop"]);
+}
+
+#[test]
+#[ignore = "long: needs LibreOffice, smbtorture and the release build"]
+fn office_programs() {
+    run("colleagues", &["undo_works_after_real_editors"]);
+    run("colleagues", &["smbtorture_passes_what_it_passes_on_ext4"]);
+    run(
+        "colleagues",
+        &["a_large_folder_is_listed_within_three_times_of_ext4"],
+    );
 }
 
 #[test]

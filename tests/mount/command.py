@@ -244,7 +244,8 @@ def umount_reports_a_loss(a, b):
     script = """
         ./minfs mount --daemon --log-file log "$1" mount
         python3 -c 'import os, subprocess, sys
-os.write(os.open("mount/f", os.O_WRONLY | os.O_CREAT), bytes(5000))
+file = os.open("mount/f", os.O_WRONLY | os.O_CREAT)
+for size in (1, 5000): os.write(file, bytes(size))
 print("exit", subprocess.run(["umount", os.path.abspath("mount")]).returncode)'
     """
     said = with_helpers(script, remote(a))

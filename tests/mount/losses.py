@@ -16,14 +16,16 @@ def fails_once(number, *paths):
 
 
 def fill_quota(directory):
-    write_durably(directory / "filler", bytes(KIB))
+    """Leaves room for one byte, because a quota that is full refuses the write itself."""
+    write_durably(directory / "filler", bytes(KIB - 1))
     minfs("quota", remote(directory), "--bytes", KIB)
 
 
 def lose_to_the_quota(path):
     """As a shell does, it ignores the result of close."""
     file = os.open(path, os.O_WRONLY | os.O_CREAT)
-    os.write(file, b"lost")
+    os.write(file, b"l")
+    os.write(file, b"ost")
     with contextlib.suppress(OSError):
         os.close(file)
 

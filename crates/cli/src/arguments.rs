@@ -116,6 +116,7 @@ pub(crate) enum Command {
     ReplaceDisk(server::ReplaceDisk),
     Mount(Box<mount::Mount>),
     Mounts(mounts::Mounts),
+    Samba(crate::commands::samba::Samba),
     #[command(subcommand)]
     Security(security::SecurityCommand),
     #[command(subcommand)]
@@ -247,6 +248,7 @@ impl Command {
             | Command::Encrypt(_)
             | Command::Mount(_)
             | Command::Mounts(_)
+            | Command::Samba(_)
             | Command::Csi(_)
             | Command::Security(_)
             | Command::Node(_)

@@ -72,6 +72,7 @@ impl Session {
             Command::Watch(watch) => watch.run(client, out).await,
             Command::Apply(apply) => apply.run(client, out).await,
             Command::Csi(csi) => csi.run(client, &self.settings).await,
+            Command::Samba(samba) => samba.run(client, &self.settings, out).await,
             Command::Mounts(mounts) => mounts.run(client, out).await,
             Command::Public(public) => public.run(client, out).await,
             Command::Stat(stat) => stat.run(client, out).await,

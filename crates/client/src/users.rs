@@ -4,7 +4,8 @@ use std::fmt;
 
 use minfs_proto::admin::user_change::Change;
 use minfs_proto::admin::{
-    AddKeyRequest, ChangeUserRequest, GetKeyRequest, GetKeyResponse, ListUsersRequest, User, UserChange,
+    AddKeyRequest, ChangeUserRequest, GetKeyRequest, GetKeyResponse, KeyLabel, ListUsersRequest, User,
+    UserChange,
 };
 use minfs_security::Token;
 
@@ -41,6 +42,32 @@ impl NewKey {
 }
 
 impl Client {
+    /// Sets the label of the key `id` of `user`, which tells people where the key is used. An empty label removes it.
+    ///
+    /// # Errors
+    /// Fails if the key does not exist, the label has more than 100 bytes, or the caller may not manage the user's keys.
+    pub async fn label_key(&self, user: &str, id: &str, label: &str) -> Result<()> {
+        let label = KeyLabel {
+            id: id.to_owned(),
+            label: label.to_owned(),
+        };
+        self.change_user(user, Change::LabelKey(label)).await
+    }
+
+    /// Labels a key that was just created, unless `label` is empty. If that fails, deletes the key again, because nobody
+    /// would get its secret.
+    #[doc(hidden)]
+    pub async fn label_new_key(&self, user: &str, id: &str, label: &str) -> Result<()> {
+        if label.is_empty() {
+            return Ok(());
+        }
+        let labelled = self.label_key(user, id, label).await;
+        if labelled.is_err() {
+            self.change_user(user, Change::DeleteKey(id.to_owned())).await?;
+        }
+        labelled
+    }
+
     /// Adds, changes or deletes a user.
     ///
     /// # Errors

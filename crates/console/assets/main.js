@@ -77,7 +77,7 @@ document.addEventListener("input", ({ target }) => {
   if (target.matches("#all, [name=item]")) showSelection();
   if (target.closest("#filter")) {
     const values = new FormData(target.form);
-    const url = viewWith({ filter: values.get("filter"), changes: values.get("changes") });
+    const url = viewWith(Object.fromEntries(["filter", "changes", "subfolders", "sort"].map((name) => [name, values.get(name)])));
     clearTimeout(typing);
     typing = setTimeout(() => showView(url, "#rows").catch(show), TYPING_MS);
   }

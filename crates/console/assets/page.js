@@ -111,7 +111,7 @@ export async function showView(url, selector = "[data-swap]") {
 /** Returns this folder's URL with changed query parameters. A parameter with an empty value is removed. */
 export function viewWith(values) {
   const now = new URLSearchParams(location.search);
-  const kept = Object.fromEntries(["path", "at", "filter", "changes"].map((name) => [name, now.get(name)]));
+  const kept = Object.fromEntries(["path", "at", "filter", "changes", "subfolders", "sort"].map((name) => [name, now.get(name)]));
   const query = new URLSearchParams(Object.entries({ ...kept, ...values }).filter(([, value]) => value));
   return `files?${String(query).replaceAll("%2F", "/")}`;
 }

@@ -58,17 +58,6 @@ pub(crate) fn folded(name: &str) -> String {
     }
 }
 
-/// Quotes a word for a shell command line, if necessary.
-pub(crate) fn quoted(word: &str) -> String {
-    match word
-        .bytes()
-        .all(|byte| byte.is_ascii_alphanumeric() || b"/:._-,".contains(&byte))
-    {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
-    }
-}
-
 /// Decodes the content of a file as text. Returns `None` if the content is binary.
 pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
     // A log may contain a bad byte, and a preview may end in the middle of a character. So assume UTF-8 if at least

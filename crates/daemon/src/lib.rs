@@ -31,6 +31,7 @@ pub mod private;
 pub mod problems;
 pub mod record;
 pub mod secret_files;
+pub mod shell;
 pub mod slow_disk;
 pub mod times;
 pub mod tuning;

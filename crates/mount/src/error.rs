@@ -32,6 +32,9 @@ pub enum Error {
     /// One of [`Options::mount_options`](crate::Options::mount_options) is not known.
     #[error("unknown mount option: {0}")]
     Option(String),
+    /// A known mount option cannot be used as it was given.
+    #[error("-o {0}: {1}")]
+    Unusable(String, &'static str),
     /// The cluster refused a request or did not answer.
     #[error(transparent)]
     Cluster(#[from] minfs_client::Error),

@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use fuser::Errno;
 use minfs_client::files::Files;
@@ -16,16 +16,17 @@ use tokio::sync::Semaphore;
 
 use crate::Options;
 use crate::errno::Result;
-use crate::file::{File, MAX_BUFFERED, OpenFile, SmallFiles};
-use crate::inodes::{Address, ChildName, InodeKind, Inodes, ROOT};
+use crate::file::{File, MAX_BUFFERED, OpenFile, SmallFiles, Unlimited};
+use crate::inodes::{Address, ChildName, InodeKind, Inodes, ROOT, Tree};
 use crate::leases::Leases;
 use crate::listing::Listing;
 use crate::losses::Losses;
 use crate::metrics::Metrics;
 use crate::notices::Notices;
+use crate::offline::Contact;
 use crate::owners::Owners;
 use crate::past::Links;
-use crate::processes::{FOR_KUBELET, KubeletLimit};
+use crate::processes::{FOR_KUBELET, ID_MAPPING, KubeletLimit};
 use crate::sessions::Sessions;
 
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -79,7 +80,13 @@ pub(crate) struct Fs {
     /// Whether `.past` hides other directories that once had the same path. See [`OWN_PAST`](crate::past::OWN_PAST).
     pub(crate) has_own_past: bool,
     pub(crate) kubelet_limit: Option<KubeletLimit>,
-    root: Address,
+    /// Whether id-mapped bind mounts are allowed. The kernel then does not say who makes a request.
+    pub(crate) allows_id_mapping: bool,
+    /// Set for a personal mount.
+    pub(crate) contact: Option<Contact>,
+    /// The mounted directory. A mount that has started without its servers serves no request that needs it until it is set.
+    pub(crate) root: OnceLock<Address>,
+    pub(crate) unlimited: Mutex<Unlimited>,
     pub(crate) sessions: Sessions,
     inodes: Mutex<Inodes>,
     losses: Mutex<Losses>,
@@ -101,16 +108,12 @@ pub(crate) struct Fs {
 }
 
 impl Fs {
-    /// Creates the state for a mount of the cluster directory `root`.
-    pub(crate) fn new(transfers: Files, options: &Options, root: Address) -> Self {
+    pub(crate) fn new(transfers: Files, options: &Options, owners: Owners) -> Self {
         let eighth = usize::try_from(options.cache_bytes)
             .unwrap_or(usize::MAX)
             .min(Semaphore::MAX_PERMITS)
             / 8;
-        let is_sync = options
-            .mount_options
-            .iter()
-            .any(|it| it == "sync" || it == "dirsync");
+        let is_sync = options.has("sync") || options.has("dirsync");
         let most = options
             .read_leases
             .then_some(if options.write_leases && !is_sync {
@@ -122,13 +125,12 @@ impl Fs {
         Self {
             transfers,
             path: options.path.clone(),
-            has_own_past: options.mount_options.iter().any(|it| it == crate::past::OWN_PAST),
-            kubelet_limit: options
-                .mount_options
-                .iter()
-                .any(|it| it == FOR_KUBELET)
-                .then(KubeletLimit::default),
-            root,
+            has_own_past: options.has(crate::past::OWN_PAST),
+            kubelet_limit: options.has(FOR_KUBELET).then(KubeletLimit::default),
+            allows_id_mapping: options.has(ID_MAPPING) || options.has(FOR_KUBELET),
+            contact: owners.is_personal().then(Contact::new),
+            root: OnceLock::new(),
+            unlimited: Mutex::default(),
             sessions: Sessions::default(),
             inodes: Mutex::default(),
             losses: Mutex::default(),
@@ -144,7 +146,7 @@ impl Fs {
             leases: Leases::new(most, notices.clone()),
             notices,
             metrics: Metrics::default(),
-            owners: Owners::new(options),
+            owners,
         }
     }
 
@@ -162,9 +164,13 @@ impl Fs {
 
     pub(crate) fn what(&self, number: u64) -> InodeKind {
         let known = self.inodes().get(number).map(|inode| inode.what.clone());
-        let what = known.unwrap_or_else(|| match number {
-            ROOT => InodeKind::Real(self.root.clone()),
-            directory => InodeKind::Real(Address::of_directory(self.root.tree, directory)),
+        let what = known.unwrap_or_else(|| {
+            let root = self.root.get().filter(|_| number == ROOT).cloned();
+            let tree = Tree {
+                moment: self.transfers.client().moment(),
+                id: 0,
+            };
+            InodeKind::Real(root.unwrap_or_else(|| Address::of_directory(tree, number)))
         });
         if let InodeKind::Real(address) = &what {
             self.note_use(address.tree);
@@ -193,11 +199,14 @@ impl Fs {
     /// Converts the kernel's inode number into the cluster's. For an entry in `.past`, the result matches no real
     /// inode.
     pub(crate) fn inode_of(&self, number: u64) -> u64 {
-        if number == ROOT { self.root.inode } else { number }
+        self.root
+            .get()
+            .filter(|_| number == ROOT)
+            .map_or(number, |root| root.inode)
     }
 
     /// Converts the cluster's inode number into the kernel's.
     pub(crate) fn number_of(&self, inode: u64) -> u64 {
-        if inode == self.root.inode { ROOT } else { inode }
+        if inode == self.inode_of(ROOT) { ROOT } else { inode }
     }
 }

@@ -124,6 +124,8 @@ pub(crate) struct Inode {
     pub(crate) attr: FileAttr,
     /// Whether this mount has removed one of the inode's names.
     pub(crate) was_removed: bool,
+    /// Whether an account other than the owner has opened the file for writing.
+    pub(crate) has_other_writer: bool,
     /// For a closed file, the version whose pages may still be in the kernel's page cache.
     pub(crate) pages: Option<u64>,
     lookups: u64,
@@ -163,9 +165,9 @@ impl Inodes {
     /// Records an inode that is being returned to the kernel, and increments its lookup count.
     pub(crate) fn remember(&mut self, place: ChildName, what: InodeKind, attr: FileAttr) {
         let number = attr.ino.0;
-        let (lookups, pages) = self
-            .remove(number)
-            .map_or((0, None), |old| (old.lookups, old.pages));
+        let (lookups, pages, has_other_writer) = self.remove(number).map_or((0, None, false), |old| {
+            (old.lookups, old.pages, old.has_other_writer)
+        });
         self.clock += 1;
         self.by_place.insert(place.clone(), number);
         let inode = Inode {
@@ -173,6 +175,7 @@ impl Inodes {
             place,
             attr,
             was_removed: false,
+            has_other_writer,
             pages,
             lookups: lookups + 1,
             used: self.clock,

@@ -35,6 +35,7 @@
 //! - `past` serves the history through the virtual directory `.past`.
 //! - `file` implements open files. `losses` remembers lost writes until `fsync` reports them.
 //! - `attributes`, `owners` and `errno` convert the cluster's attributes and errors for the kernel.
+//! - `offline` keeps a personal mount from hanging while the servers cannot be reached.
 //! - `metrics` and `error` define the metrics and the public error type.
 
 mod acl;
@@ -55,6 +56,7 @@ mod metrics;
 mod mount_point;
 mod names;
 mod notices;
+mod offline;
 mod owners;
 mod past;
 mod processes;
@@ -72,16 +74,19 @@ use fuser::{Errno, SessionUnmounter};
 use futures::future::{BoxFuture, FutureExt, join_all};
 use minfs_client::files::{Files, writes_given_up};
 use minfs_client::proto::limits::MAX_DESCRIPTION;
-use minfs_client::{Kind, Moment, Reason, Session};
+use minfs_client::{Kind, Moment, Node, Reason, Session};
 use minfs_daemon::monitoring::Monitored;
 use tokio::sync::oneshot;
 use tokio::task::{JoinSet, spawn_blocking};
 
 pub use self::error::Error;
 use self::fs::Fs;
+use self::inodes::ROOT;
 use self::metrics::Monitor;
 use self::mount_point::refused;
 pub use self::mount_point::{Existing, Stored, run_child_if_called};
+use self::offline::BACKGROUND;
+use self::owners::Owners;
 use self::requests::Requests;
 
 /// The interval of the background tasks that commit old buffered writes and evict surplus inodes.
@@ -90,6 +95,9 @@ const TICK: Duration = Duration::from_millis(100);
 /// How long an unmount waits for the servers to close the session. Giving up is safe, because the servers expire a
 /// session that is not renewed.
 const CLOSE_WITHIN: Duration = Duration::from_secs(5);
+
+/// How long a mount with the option `bg` waits for its servers before it starts without them.
+const START_WITHIN: Duration = Duration::from_secs(3);
 
 /// The options of [`mount`]. The client that is passed to `mount` determines which point in time is shown. A mount of a
 /// past moment is always read-only.
@@ -113,11 +121,20 @@ pub struct Options {
     /// The standard flags are `dev`, `nodev`, `suid`, `nosuid`, `exec`, `noexec`, `sync`, `async`, `dirsync`,
     /// `noatime`, `nodiratime` and `relatime`. MinFS adds these flags:
     ///
+    /// - `personal` shows every file as owned by the mounting user, keeps other users out, and makes calls fail with
+    ///   `EHOSTDOWN` while the servers cannot be reached. With `bg`, such a mount also starts without the servers.
+    /// - `idmap` allows id-mapped bind mounts. It needs `allow_other`.
     /// - `map_root` shows files that root owns as owned by the mounting user.
     /// - `own_past` keeps `.past` from showing a different directory that once had the same path.
     /// - `for_kubelet` makes `stat` and `statfs` fail with `EHOSTDOWN` if the servers do not answer within 5 s. It
-    ///   affects only callers outside containers.
+    ///   affects only callers outside containers, and implies `idmap`.
     pub mount_options: Vec<String>,
+}
+
+impl Options {
+    fn has(&self, flag: &str) -> bool {
+        self.mount_options.iter().any(|it| it == flag)
+    }
 }
 
 impl Default for Options {
@@ -169,11 +186,17 @@ pub fn mount(
     Box::pin(async move {
         let is_present = files.client().moment() == Moment::PRESENT;
         options.read_only |= !is_present;
+        let owners = Owners::new(&options)?;
+        options.allow_other |= owners.is_for_another();
+        if options.has(BACKGROUND) && !owners.is_personal() {
+            return Err(Error::Unusable(
+                BACKGROUND.to_owned(),
+                "it needs the option personal",
+            ));
+        }
         let config = mount_point::config(&options)?;
         let files = files.with_client(files.client().for_mount());
-        let root = root_of(&files, &options.path).await?;
-        let root = past::root_address(files.client(), &options.path, root).await;
-        let fs = Arc::new(Fs::new(files, &options, root));
+        let fs = Arc::new(Fs::new(files, &options, owners));
         let mut mounted = Mounted {
             fs: fs.clone(),
             directory: directory.clone(),
@@ -183,23 +206,73 @@ pub fn mount(
             upkeep: JoinSet::new(),
             closing: None,
         };
-        match is_present {
-            true => fs.open_first_session().await?,
-            false => drop(fs.sessions.refuse(Errno::EROFS)),
-        }
+        let is_connected = if options.has(BACKGROUND) {
+            match tokio::time::timeout(START_WITHIN, connect(&fs)).await {
+                Err(_)
+                | Ok(Err(Error::Cluster(
+                    minfs_client::Error::Unavailable(_) | minfs_client::Error::OutcomeUnknown(_),
+                ))) => false,
+                Ok(connected) => connected.map(|()| true)?,
+            }
+        } else {
+            connect(&fs).await.map(|()| true)?
+        };
         if let Err(error) = mounted.attach(config).await {
             mounted.drain().await?;
             return Err(error);
         }
-        if is_present {
-            mounted
-                .upkeep
-                .spawn(fs.clone().keep_session(description(&options.path, &directory)));
-        }
+        mounted.upkeep.spawn(stay_connected(
+            fs.clone(),
+            is_connected,
+            description(&options.path, &directory),
+        ));
         mounted.upkeep.spawn(tend_files(fs.clone()));
         mounted.upkeep.spawn(tend_inodes(fs));
         Ok(mounted)
     })
+}
+
+/// Looks up the mounted directory, and opens the first session.
+async fn connect(fs: &Fs) -> Result<(), Error> {
+    let client = fs.transfers.client();
+    let root = root_of(&fs.transfers, &fs.path).await?;
+    let address = past::root_address(client, &fs.path, root.inode).await;
+    if client.moment() == Moment::PRESENT {
+        fs.open_first_session().await?;
+    } else {
+        fs.sessions.refuse(Errno::EROFS);
+    }
+    fs.root.get_or_init(|| address);
+    if let Some(contact) = &fs.contact {
+        *fs::locked(&contact.root) = attributes::attr_of(root.inode, &root);
+    }
+    fs.note_contact();
+    Ok(())
+}
+
+async fn stay_connected(fs: Arc<Fs>, is_connected: bool, description: String) {
+    let mut logged = String::new();
+    while !is_connected && let Err(error) = connect(&fs).await {
+        if logged != error.to_string() {
+            logged = error.to_string();
+            log::warn!("the mount waits for its servers: {error}");
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    // `df` needs an answer to repeat, in case the servers go away before it asks.
+    let first_space = async {
+        if fs.contact.is_some() {
+            let _ = fs.or_last(ROOT, |last| &last.space, fs.space(ROOT)).await;
+        }
+    };
+    let forever = async {
+        if fs.transfers.client().moment() == Moment::PRESENT {
+            fs.clone().keep_session(description).await;
+        } else {
+            fs.keep_contact().await;
+        }
+    };
+    tokio::join!(first_space, forever);
 }
 
 /// Returns the description of this mount that `minfs mounts` prints.
@@ -210,9 +283,9 @@ fn description(path: &str, directory: &Path) -> String {
     text
 }
 
-async fn root_of(files: &Files, path: &str) -> Result<u64, Error> {
+async fn root_of(files: &Files, path: &str) -> Result<Node, Error> {
     match files.client().stat(path).await {
-        Ok(node) if node.kind() == Kind::Directory => Ok(node.inode),
+        Ok(node) if node.kind() == Kind::Directory => Ok(node),
         Err(error) if !matches!(error.reason(), Some(Reason::NotFound | Reason::ParentNotFound)) => {
             Err(error.into())
         }

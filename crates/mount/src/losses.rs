@@ -5,8 +5,8 @@
 //! [`Losses::now`], which tells which losses are new to it.
 //!
 //! Invariant: a loss stays pending on an inode until an `fsync` of that inode reports it. Every descriptor that was
-//! opened before that report gets the error from one `fsync`. An `fsync` by a user other than the file's owner clears
-//! the error only for that user. `write` and `close` also report a loss, but do not clear it, because shells ignore
+//! opened before that report gets the error from one `fsync`. An `fsync` clears the error only for the calling
+//! account, unless all the lost writes were that account's own. `write` and `close` also report a loss, but do not clear it, because shells ignore
 //! errors from `close`.
 
 use std::collections::HashMap;
@@ -17,7 +17,7 @@ use crate::fs::Fs;
 use crate::inodes::ROOT;
 
 /// A pseudo inode number that matches every inode. A successful `fsync` of any file promises that all queued changes
-/// are durable, so the first `fsync` after the queue is lost must fail.
+/// are durable, so each account's first `fsync` after the queue is lost must fail.
 pub(crate) const ANY: u64 = 0;
 
 /// When losses are recorded for this many inodes, the older half is forgotten. Each loss also updates its ancestor
@@ -31,7 +31,7 @@ pub(crate) type Uid = Option<u32>;
 struct Loss {
     errno: Errno,
     at: u64,
-    /// The owner of the file whose writes were lost.
+    /// The account whose writes were lost, or `None` if they may be those of several accounts.
     owner: Uid,
     /// The users to whom an `fsync` of this inode has reported the loss, each with the time of the first report.
     seen: Vec<(Uid, u64)>,
@@ -39,7 +39,10 @@ struct Loss {
 
 impl Loss {
     fn seen_by(&self, uid: Uid) -> Option<u64> {
-        let seen = self.seen.iter().find(|(by, _)| [uid, self.owner].contains(by));
+        let seen = self
+            .seen
+            .iter()
+            .find(|(by, _)| *by == uid || by.is_some() && *by == self.owner);
         seen.map(|(_, at)| *at)
     }
 }
@@ -72,15 +75,22 @@ impl Losses {
             self.unreported.retain(|number, _| self.last.contains_key(number));
         }
         self.clock += 1;
-        let (at, seen) = (self.clock, Vec::new());
-        let loss = Loss {
-            errno,
-            at,
-            owner,
-            seen,
-        };
-        self.last
-            .extend(numbers.into_iter().map(|number| (*number, loss.clone())));
+        for &number in numbers {
+            let hides_another = self
+                .last
+                .get(&number)
+                .is_some_and(|old| old.owner != owner && old.seen_by(old.owner).is_none());
+            let owner = owner.filter(|_| !hides_another);
+            self.last.insert(
+                number,
+                Loss {
+                    errno,
+                    at: self.clock,
+                    owner,
+                    seen: Vec::new(),
+                },
+            );
+        }
     }
 
     /// If a moved inode has lost writes that are still to be reported, records that loss for its new ancestors too.
@@ -121,9 +131,9 @@ impl Losses {
     }
 
     /// Returns whether the session's queue was lost, which the next `fsync` of any file must report. Marks that loss as
-    /// reported.
-    pub(crate) fn sync_any(&mut self) -> bool {
-        self.sync(ANY, None, self.clock).is_some()
+    /// reported to `uid`.
+    pub(crate) fn sync_any(&mut self, uid: Uid) -> bool {
+        self.sync(ANY, uid, self.clock).is_some()
     }
 
     /// Returns whether an `fsync` of the mount's root by the user `uid` would report lost writes.
@@ -133,7 +143,7 @@ impl Losses {
                 .get(&number)
                 .is_some_and(|loss| loss.seen_by(uid).is_none())
         };
-        is_unseen(ROOT, uid) || is_unseen(ANY, None)
+        is_unseen(ROOT, uid) || is_unseen(ANY, uid)
     }
 
     /// Returns the number of files and directories with lost writes that no `fsync` has reported yet.
@@ -149,10 +159,19 @@ impl Fs {
         let owner = self
             .inodes()
             .get(number)
-            .map(|inode| self.owners.shown(inode.attr).uid);
+            // Any account may have queued a change of a name or of attributes.
+            .filter(|inode| !inode.has_other_writer && also != Some(ANY))
+            .map(|inode| self.shown(inode.attr).uid);
         let mut above = self.above(number);
         above.extend(also);
         losses.record(number, above, errno, owner);
+    }
+
+    /// Records that the account `uid` opens a file for writing, so that the owner cannot clear that account's error.
+    pub(crate) fn note_writing_account(&self, number: u64, uid: Uid) {
+        if let Some(inode) = self.inodes().get(number) {
+            inode.has_other_writer |= uid != Some(self.shown(inode.attr).uid);
+        }
     }
 
     /// Returns the inode numbers of the known ancestors of an inode. The mount's root is always included.
@@ -198,7 +217,7 @@ mod tests {
         for order in [[FILE, DIRECTORY, ROOT], [ROOT, DIRECTORY, FILE]] {
             let mut losses = after_a_loss();
             assert_eq!(
-                (open_and_sync(&mut losses, OTHER), losses.sync_any()),
+                (open_and_sync(&mut losses, OTHER), losses.sync_any(OWNER)),
                 (None, false)
             );
             assert_eq!(losses.unreported(), 1);
@@ -235,6 +254,14 @@ mod tests {
     }
 
     #[test]
+    fn a_later_loss_of_another_account_does_not_hide_it() {
+        let mut losses = after_a_loss();
+        losses.record(OTHER, vec![DIRECTORY, ROOT], Errno::EDQUOT, Some(7));
+        let heard = [Some(7), None, OWNER, OWNER].map(|uid| losses.sync(DIRECTORY, uid, losses.now()));
+        assert_eq!(heard, [LOST, LOST, LOST, None]);
+    }
+
+    #[test]
     fn write_and_close_report_only_what_is_lost_after_the_open_and_use_nothing_up() {
         let mut losses = after_a_loss();
         assert_eq!(
@@ -261,7 +288,8 @@ mod tests {
     fn the_first_fsync_after_a_lost_queue_fails_and_hides_nothing_from_others() {
         let mut losses = Losses::default();
         losses.record(FILE, vec![ROOT, ANY], Errno::EIO, OWNER);
-        assert!(losses.sync_any() && !losses.sync_any());
+        assert!(losses.sync_any(Some(7)));
+        assert!(losses.sync_any(OWNER) && !losses.sync_any(OWNER));
         assert_eq!(open_and_sync(&mut losses, FILE), Some(Errno::EIO));
     }
 

@@ -76,6 +76,7 @@ impl Fs {
         number: u64,
         mut changes: Changes,
     ) -> Result<FileAttr> {
+        self.owners.keep_stored(number, &mut changes.attributes);
         let (pid, size) = (by.pid, changes.size);
         let truncated = size.map(|_| self.file(number)).transpose()?;
         let _resizing = truncated.as_ref().map(|file| file.resizing());

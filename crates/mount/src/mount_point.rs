@@ -18,9 +18,10 @@ use fuser::{Config, Filesystem, MountOption, Session, SessionACL};
 pub use self::children::run_child_if_called;
 pub use self::existing::{Existing, Stored};
 use self::watchdog::Abort;
-use crate::owners::mapped_by;
+use crate::offline::BACKGROUND;
+use crate::owners::Owners;
 use crate::past::OWN_PAST;
-use crate::processes::FOR_KUBELET;
+use crate::processes::{FOR_KUBELET, ID_MAPPING};
 use crate::{Error, Options};
 
 const OPPOSITES: [(&str, &str); 4] = [
@@ -51,10 +52,17 @@ pub(crate) fn config(options: &Options) -> Result<Config, Error> {
             "async" => MountOption::Async,
             "noatime" => MountOption::NoAtime,
             // These options need no additional kernel flag.
-            "dirsync" | "default_permissions" | "nodiratime" | "relatime" | OWN_PAST | FOR_KUBELET => {
+            "dirsync"
+            | "default_permissions"
+            | "nodiratime"
+            | "relatime"
+            | OWN_PAST
+            | FOR_KUBELET
+            | ID_MAPPING
+            | BACKGROUND => {
                 continue;
             }
-            _ if mapped_by(option).is_some() => continue,
+            _ if Owners::parse(option)?.is_some() => continue,
             _ => return Err(Error::Option(option.clone())),
         };
         // fuser rejects contradictory options such as `dev,nodev`. As in mount(8), the last one wins.

@@ -84,7 +84,8 @@ impl Fs {
         };
         let asked = Instant::now();
         let node = match self.child(&parent, &place.name).await {
-            Err(Errno::ENOENT) if &*place.name == PAST && parent.tree.id == 0 => {
+            // A user who may read only some subdirectories is denied every other name.
+            Err(Errno::ENOENT | Errno::EACCES) if &*place.name == PAST && parent.tree.id == 0 => {
                 return self.lookup_past(&parent, place).await;
             }
             node => node?,
@@ -230,7 +231,7 @@ impl Fs {
                 Err(Errno::ENOENT) => continue,
                 attr => attr?,
             };
-            let is_allowed = node.uid == 0 || node.uid == attr.uid && attr.perm & 0o6600 == 0o600;
+            let is_allowed = node.uid == 0 || node.uid == self.shown(attr).uid && attr.perm & 0o6600 == 0o600;
             // The kernel skips permission checks for a file that it believes to be new, so open the file only if access
             // is certainly allowed. Otherwise `ESTALE` makes the kernel restart the `open`, though only once.
             let opened = match attr.kind == FileType::RegularFile && is_allowed {

@@ -1,10 +1,11 @@
 //! Implements the virtual directory `.past`, which shows its parent directory at earlier times. Listing it shows the
-//! snapshots, and any past time can be looked up as a name.
+//! snapshots, and any past time can be looked up as a name. A personal mount also lists some moments, which Samba offers
+//! as "Previous Versions".
 //!
 //! A relative time such as `10m-ago` is a symbolic link to an absolute time. The link keeps its target while that time
 //! is being accessed, so that `cp -r` copies one consistent state.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant, SystemTime};
 
 use fuser::{Errno, FileAttr, FileType, INodeNo};
@@ -29,6 +30,19 @@ const IN_USE: Duration = Duration::from_secs(10);
 
 /// The maximum number of relative-time links whose targets are held fixed.
 const MAX_LINKS: usize = 64;
+
+/// The moments that a personal mount lists: for each interval in minutes, this many of its most recent multiples. The
+/// history is exact at whole minutes.
+const LISTED_MOMENTS: [(i64, i64); 4] = [(1, 15), (10, 12), (60, 48), (24 * 60, 60)];
+
+/// Returns the listed moments up to `now_ms`, in Unix milliseconds.
+fn listed_moments(now_ms: i64) -> BTreeSet<i64> {
+    let multiples = LISTED_MOMENTS.into_iter().flat_map(|(minutes, count)| {
+        let interval = minutes * 60_000;
+        (0..count).map(move |back| (now_ms / interval - back) * interval)
+    });
+    multiples.collect()
+}
 
 /// Maps each relative-time link in use to its target time, in Unix milliseconds, and to its last access.
 #[derive(Default)]
@@ -185,17 +199,33 @@ impl Fs {
         Some(if path.is_empty() { "/".to_owned() } else { path })
     }
 
-    /// Lists the snapshots that contain `directory`. `past` is the kernel's inode number of its `.past`.
+    /// Lists the snapshots and moments that contain `directory`. `past` is the kernel's inode number of its `.past`.
     pub(crate) async fn list_past(&self, directory: u64, past: u64) -> Result<Vec<ReaddirEntry>> {
         let client = self.client(Moment::PRESENT);
-        let mut snapshots = patiently(|| client.snapshots()).await?.snapshots;
+        let history = patiently(|| client.snapshots()).await?;
+        let mut moments = BTreeMap::new();
+        if self.owners.is_personal() {
+            for ms in listed_moments(cluster_time(SystemTime::now()).ms) {
+                let moment = Moment::corrected(ms, &history);
+                let time = chrono::DateTime::from_timestamp_millis(ms)
+                    .filter(|_| moment.number() >= history.horizon);
+                // Windows allows no colon in a name.
+                moments.extend(time.map(|time| (time.format("%Y%m%dT%H%M%SZ").to_string(), moment)));
+            }
+        }
+        let mut snapshots = history.snapshots;
         snapshots.retain(|it| !it.name.contains(['/', '\0']) && !matches!(&*it.name, "." | ".."));
-        let entries = stream::iter(snapshots).map(|snapshot| async move {
-            let (name, moment) = (unescape(&snapshot.name), Moment::of_change(snapshot.at));
-            let (_, node) = self.directory_at(directory, past, moment).await.ok()?;
-            let number = tree_at(&ChildName::new(past, &name), moment).number(node.inode);
-            Some(ReaddirEntry::directory(&name, number))
-        });
+        moments.retain(|name, _| snapshots.iter().all(|it| it.name != *name));
+        let snapshots = snapshots
+            .into_iter()
+            .map(|it| (it.name, Moment::of_change(it.at)));
+        let entries =
+            stream::iter(Vec::from_iter(snapshots.chain(moments))).map(|(name, moment)| async move {
+                let name = unescape(&name);
+                let (_, node) = self.directory_at(directory, past, moment).await.ok()?;
+                let number = tree_at(&ChildName::new(past, &name), moment).number(node.inode);
+                Some(ReaddirEntry::directory(&name, number))
+            });
         let entries: Vec<_> = entries.buffered(16).collect().await;
         Ok(entries.into_iter().flatten().collect())
     }

@@ -42,8 +42,11 @@ pub(crate) fn process_of(thread: u32) -> Option<u32> {
     field(&status, "Tgid:")?.parse().ok()
 }
 
-/// Returns a thread's file system uid and gid. Returns `None` if the thread is not visible in `/proc`, or is in another
-/// user namespace, where an id-mapped mount may give it different ids.
+/// The mount option that allows id-mapped bind mounts, which Kubernetes pods in user namespaces need.
+pub(crate) const ID_MAPPING: &str = "idmap";
+
+/// Returns a thread's file system uid and gid, or `None` if the thread is not visible in `/proc`. They tell accounts
+/// apart, but an id-mapped mount may give the thread other ids in the file system.
 pub(crate) fn account_of(thread: u32) -> Option<(u32, u32)> {
     // Read `status` instead of using the owner of `/proc/PID`, which remains root for a daemon that has dropped its
     // privileges.
@@ -52,9 +55,7 @@ pub(crate) fn account_of(thread: u32) -> Option<(u32, u32)> {
         let numbers = status.lines().find_map(|line| line.strip_prefix(name))?;
         numbers.split_whitespace().last()?.parse::<u32>().ok()
     };
-    let (uid, gid) = (last_number("Uid:")?, last_number("Gid:")?);
-    let is_mapped = uid != 0 && shares_namespace(thread, "self", "user") == Some(false);
-    (!is_mapped).then_some((uid, gid))
+    last_number("Uid:").zip(last_number("Gid:"))
 }
 
 /// Returns whether `thread` and the process `other` share the Linux namespace `kind`, such as `mnt`. Returns `None` if

@@ -23,6 +23,26 @@ use crate::processes::{gives_up, is_umount};
 /// when the process is exiting.
 pub(crate) const FLUSH: &str = "flush";
 
+/// The requests that change names, attributes or sizes.
+const CHANGES: [&str; 13] = [
+    "setattr",
+    "mknod",
+    "mkdir",
+    "symlink",
+    "create",
+    "unlink",
+    "rmdir",
+    "rename",
+    "link",
+    "setxattr",
+    "removexattr",
+    "fallocate",
+    "copy_file_range",
+];
+
+/// The requests that the root of a personal mount answers without servers, so that `ls -l` and `df` do not wait.
+const ABOUT_MOUNT_POINT: [&str; 4] = ["getattr", "statfs", "getxattr", "listxattr"];
+
 /// Records whether the process that made a request has received a signal.
 #[derive(Default)]
 pub(crate) struct Interrupt {
@@ -54,6 +74,17 @@ impl Call {
             true => Err(Errno::ENOSYS),
             false => space,
         }
+    }
+}
+
+/// Completes when the request `name` of the thread `pid` should stop waiting for the servers. In most mounts it never does.
+async fn has_waited_enough(fs: &Fs, name: &str, pid: u32) {
+    match (&fs.contact, &fs.kubelet_limit) {
+        // The kernel drops a mapped page if writing it back fails, and that write has no calling thread.
+        (Some(contact), _) if (name, pid) != ("write", 0) => Box::pin(contact.until_away()).await,
+        // `getattr` and `statfs` change nothing, so it is safe to abort them on a timeout.
+        (_, Some(limit)) if ["getattr", "statfs"].contains(&name) => limit.reached(pid).await,
+        _ => std::future::pending().await,
     }
 }
 
@@ -126,22 +157,17 @@ impl Requests {
                 }
                 gives_up(pid, || interrupt.is_set()).await;
             };
-            let kubelet_has_waited = async {
-                // `getattr` and `statfs` change nothing, so it is safe to abort them on a timeout.
-                match fs
-                    .kubelet_limit
-                    .as_ref()
-                    .filter(|_| ["getattr", "statfs"].contains(&name))
-                {
-                    Some(limit) => limit.reached(pid).await,
-                    None => std::future::pending().await,
+            let work = async {
+                if let Some(contact) = fs.contact.as_ref().filter(|_| !ABOUT_MOUNT_POINT.contains(&name)) {
+                    contact.admit(CHANGES.contains(&name)).await;
                 }
+                work.await
             };
             let result = tokio::select! {
                 biased;
                 result = work => result,
                 () = interrupted => Err(Errno::EINTR),
-                () = kubelet_has_waited => Err(Errno::EHOSTDOWN),
+                () = has_waited_enough(&fs, name, pid) => Err(Errno::EHOSTDOWN),
             };
             if is_listed {
                 locked(&waiting).remove(&id);

@@ -23,6 +23,7 @@ const FILES: u64 = 1 << 32;
 const DEFAULT_REPLICAS: u32 = 3;
 
 /// The result of `statfs`. Each pair contains the total and the free amount.
+#[derive(Clone, Copy, Default)]
 pub(crate) struct Space {
     bytes: (u64, u64),
     files: (u64, u64),

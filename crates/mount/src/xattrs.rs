@@ -14,6 +14,7 @@ use crate::attributes::SETGID;
 use crate::errno::Result;
 use crate::file::File;
 use crate::fs::Fs;
+use crate::inodes::ROOT;
 use crate::metadata::Changes;
 use crate::processes::is_capable;
 
@@ -30,6 +31,8 @@ pub(crate) struct Setter {
     pub(crate) pid: u32,
     pub(crate) uid: Option<u32>,
     pub(crate) gid: Option<u32>,
+    /// Whether an id-mapped mount may give the process other ids, so that these cannot be compared with a file's.
+    pub(crate) may_be_mapped: bool,
 }
 
 impl Setter {
@@ -37,10 +40,12 @@ impl Setter {
     /// the owner does not matter.
     pub(crate) fn expected_owner(self, fs: &Fs, number: u64) -> Result<Option<u32>> {
         let seen = fs.inodes().get(number).map(|inode| inode.attr);
-        match seen.filter(|_| self.uid != Some(0)) {
+        match seen.filter(|_| self.uid != Some(0) && !fs.owners.is_personal()) {
             // The caller does not own the file, so the kernel must have allowed the change based on a stale owner.
             Some(seen)
-                if self.uid.is_some_and(|uid| uid != fs.owners.shown(seen).uid) && !is_capable(self.pid) =>
+                if !self.may_be_mapped
+                    && self.uid.is_some_and(|uid| uid != fs.shown(seen).uid)
+                    && !is_capable(self.pid) =>
             {
                 Err(Errno::EPERM)
             }
@@ -64,12 +69,12 @@ impl Setter {
             let groups = status.lines().find_map(|line| line.strip_prefix("Groups:"));
             groups.is_some_and(|groups| groups.split_whitespace().any(|it| it.parse() == Ok(group)))
         };
-        match self.uid {
-            Some(uid) => uid == 0 || self.gid == Some(group) || is_member(),
-            // For an unknown caller, keep setgid only on directories. There it grants no privilege, and the `fsGroup`
-            // of a Kubernetes pod relies on it.
-            None => node.kind() == Kind::Directory,
+        if self.may_be_mapped {
+            // The caller's groups are not known, so keep setgid only on directories. There it grants no privilege, and the
+            // `fsGroup` of a Kubernetes pod relies on it.
+            return self.uid == Some(0) || node.kind() == Kind::Directory;
         }
+        self.uid == Some(0) || self.gid == Some(group) || is_member()
     }
 }
 
@@ -94,6 +99,18 @@ fn value_of(node: &Node, name: &str) -> Option<Vec<u8>> {
 }
 
 impl Fs {
+    /// Returns the attributes from which extended attributes are read. `ls -l` asks the mount point for some, and accepts
+    /// `EOPNOTSUPP` while the servers of a personal mount are silent.
+    async fn node_for_xattrs(&self, number: u64) -> Result<Node> {
+        match self.contact.as_ref().filter(|_| number == ROOT) {
+            Some(contact) => contact
+                .unless_quiet(Box::pin(self.node(number)))
+                .await
+                .ok_or(Errno::EOPNOTSUPP)?,
+            None => self.node(number).await,
+        }
+    }
+
     pub(crate) async fn getxattr(&self, number: u64, name: &str) -> Result<Vec<u8>> {
         if !is_shown(name) {
             return Err(Errno::EOPNOTSUPP);
@@ -102,7 +119,7 @@ impl Fs {
         // memory.
         let node = match self.open_file(number).filter(|_| name == CAPABILITY) {
             Some(file) => file.node(),
-            None => self.node(number).await?,
+            None => self.node_for_xattrs(number).await?,
         };
         value_of(&node, name).ok_or(if name == LABEL {
             Errno::EOPNOTSUPP
@@ -113,7 +130,7 @@ impl Fs {
 
     /// Returns the names of the visible extended attributes, each terminated by a NUL byte.
     pub(crate) async fn listxattr(&self, number: u64, is_root: bool) -> Result<Vec<u8>> {
-        let node = self.node(number).await?;
+        let node = self.node_for_xattrs(number).await?;
         let names = node.extended.keys().filter(|name| {
             is_shown(name) && (is_root || !name.starts_with("trusted.")) && value_of(&node, name).is_some()
         });
@@ -166,6 +183,10 @@ impl Fs {
         name: String,
         acl: Option<Acl>,
     ) -> Result<()> {
+        // The mode of this root is only pretended, so an ACL that was derived from it is not stored.
+        if self.owners.is_personal() && number == ROOT && name == ACCESS {
+            return Ok(());
+        }
         let mode = acl.as_ref().filter(|_| name == ACCESS).map(Acl::mode);
         let stored = acl.filter(|acl| name == DEFAULT || acl.is_extended());
         let owner = by.expected_owner(self, number)?;

@@ -13,6 +13,7 @@
 
 pub mod accounts;
 mod authority;
+pub mod ca_bundle;
 mod certificates;
 mod channel;
 pub mod cipher;

@@ -163,6 +163,11 @@ impl std::fmt::Debug for OwnCertificate {
 }
 
 impl OwnCertificate {
+    /// Returns when the certificate that is served at `now` expires. It is replaced long before.
+    pub fn expires(&self, now: SystemTime) -> SystemTime {
+        time_of((period_of(now) + 2) * PERIOD)
+    }
+
     /// Returns the TLS configuration for a connection that is opened at `now`. The certificate depends only on the
     /// current time, so a clock that was wrong earlier has no lasting effect.
     pub(crate) fn config(&self, now: SystemTime) -> Arc<ServerConfig> {

@@ -167,6 +167,11 @@ impl PublicCertificate {
         };
     }
 
+    /// Returns when the certificate in use expires, if there is one.
+    pub fn expires(&self) -> Option<SystemTime> {
+        Some(self.state().served.as_ref()?.valid.1)
+    }
+
     /// Checks that there is a certificate to serve.
     ///
     /// # Errors

@@ -25,7 +25,7 @@ use minfs_security::old_clients::FromOldClient;
 use minfs_security::{Identity, Role, Token, TokenLimit, is_this_process};
 use minfs_state::domain::access::rights::{Access, user};
 use minfs_state::domain::command::{Credential, Limit, Refusal, Subject};
-use minfs_state::domain::state::Right;
+use minfs_state::domain::state::{Key, Right};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderMap, Request, Response};
@@ -395,10 +395,11 @@ impl Backend {
             self.neighbours.raft_node.await_read(call).await?;
             secret = self.secret_of(token.user(), token.key())?;
         }
-        if !secret.is_some_and(|secret| token.is_made_with(&secret)) {
+        let Some((_, used)) = secret.filter(|(secret, _)| token.is_made_with(secret)) else {
             address.inspect(|address| self.guesses.add_at(*address, key));
             return Err(wrong);
-        }
+        };
+        self.neighbours.key_uses.note(token.user(), &used);
         let limit = |limit: &TokenLimit| {
             Ok(match limit {
                 TokenLimit::Below(path) => Limit::Below(minfs_proto::path::CleanPath::parse(path)?),
@@ -415,9 +416,9 @@ impl Backend {
         }))
     }
 
-    /// Returns the decrypted secret of the access key `key` of the user `name`, or `None` if this node does not know
-    /// the key.
-    pub(super) fn secret_of(&self, name: &str, key: &str) -> Result<Option<String>, Failure> {
+    /// Returns the decrypted secret and the record of the access key `key` of the user `name`, or `None` if this node
+    /// does not know the key.
+    pub(super) fn secret_of(&self, name: &str, key: &str) -> Result<Option<(String, Key)>, Failure> {
         let found = self.scanner.state.read(|view| user(view, name))?;
         let keys = found.map(|user| user.keys).unwrap_or_default();
         match keys.into_iter().find(|known| known.id == key) {
@@ -434,7 +435,7 @@ impl Backend {
                     }
                     Ok(None)
                 }
-                secret => Ok(Some(secret?)),
+                secret => Ok(Some((secret?, found))),
             },
             None => Ok(None),
         }

@@ -37,6 +37,8 @@ pub struct GatewayNeighbours {
     pub leadership: watch::Receiver<LeadershipChanged>,
     /// The members that serve clients. Empty until this node belongs to a cluster.
     pub members: watch::Receiver<Vec<Node>>,
+    /// Records when access keys were last used.
+    pub key_uses: crate::key_uses::KeyUses,
     /// Adds and removes members.
     pub membership: MembershipClient,
     /// The Raft node, which proposes commands and grants read permits.

@@ -111,6 +111,7 @@ const OPERATORS: &str = "\
     user token --to token anna
     token narrow --to narrow --read-only
     user list
+    user keys anna
     user revoke anna /d
     user delete anna
     apply setup.yaml

@@ -24,7 +24,7 @@ async fn store(site: &Site, right: &[usize]) -> (Block, Finalize) {
     let mut allocated = site.client.allocate(PATH, bytes.len() as u64).await.unwrap();
     let mut rest = &bytes[..];
     for block in &allocated.blocks {
-        let part = rest.split_off(..block.size as usize).unwrap();
+        let part = rest.split_off(..rest.len().min(block.size as usize)).unwrap();
         for (n, addr) in block.locations.iter().enumerate() {
             let data = if rest.is_empty() && !right.contains(&n) {
                 &content(99, part.len())

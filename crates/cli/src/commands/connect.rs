@@ -12,7 +12,9 @@ use clap::Args;
 use minfs_client::proto::admin::Entrance;
 use minfs_client::{Error, Token, invitation};
 use minfs_daemon::durable;
+use minfs_daemon::shell::PersonalMount;
 use minfs_input::{home, text_file};
+use minfs_security::ca_bundle;
 use serde_json::json;
 
 use super::profile::save;
@@ -27,7 +29,7 @@ use crate::shared::profiles::{DEFAULT, Profile, file_of, secrets_of};
 /// profile's `--security-dir`.
 const CA: &str = "ca.pem";
 const CRL: &str = "crl.pem";
-const TOKEN: &str = "token";
+pub(super) const TOKEN: &str = "token";
 
 /// Connect this account to a site, with an invitation
 ///
@@ -107,6 +109,9 @@ impl Connect {
         tried.connect(environment).await?.1.users().await?;
 
         store(&dir, &token, &entrance).map_err(|error| local_failure(&dir, error))?;
+        let bundle = ca_bundle::with_public_authorities(&entrance.ca);
+        durable::replace_file(&dir.join(ca_bundle::FILE), bundle.as_bytes())
+            .map_err(|error| local_failure(&dir, error))?;
         save(profile_in(&dir).or(earlier.unwrap_or_default()), &file)?;
         let document = json!({
             "name": self.name, "file": file.to_string_lossy(), "directory": dir.to_string_lossy(),
@@ -155,7 +160,7 @@ impl Connect {
             DEFAULT => "minfs".to_owned(),
             name => format!("minfs --profile {name}"),
         };
-        let mut in_fstab = file.display().to_string().replace(' ', r"\040");
+        let mut in_fstab = file.display().to_string();
         let mut heading = "In /etc/fstab:".to_owned();
         // mount(8) splits options at every comma, even an escaped one. So suggest a symbolic link whose path has no
         // comma.
@@ -167,15 +172,25 @@ impl Connect {
         // Under sudo, use the uid of the person who ran sudo instead of root's.
         let uid = std::env::var("SUDO_UID").ok().and_then(|uid| uid.parse().ok());
         let uid = uid.unwrap_or(rustix::process::getuid().as_raw());
+        // A mount would hide the files in ~/minfs, such as a clone of MinFS, or collide with the mount of another site.
+        let is_taken =
+            fs::read_dir(home::expand("~/minfs")).is_ok_and(|mut entries| entries.next().is_some());
+        let name = if self.name == DEFAULT && !is_taken {
+            "minfs".to_owned()
+        } else {
+            format!("minfs-{}", self.name)
+        };
+        let mount = PersonalMount {
+            path: "/",
+            name: &name,
+        };
         let mut lines = vec![
             String::new(),
             format!("  {minfs} ls /"),
-            format!("  mkdir -p ~/minfs && {minfs} mount --daemon -o map_root ~/minfs"),
+            format!("  {}", mount.command(&minfs)),
             String::new(),
             heading,
-            format!(
-                "  minfs:/  /mnt/minfs  minfs  profile={in_fstab},map_root={uid},allow_other,_netdev,nofail  0 0"
-            ),
+            format!("  {}", mount.fstab_line(&in_fstab, uid)),
             String::new(),
             format!(
                 "For S3 and the console, you need a key of your user. The site's CA is in {}.",
@@ -185,7 +200,7 @@ impl Connect {
         if !entrance.endpoint.is_empty() {
             let ca = entrance
                 .endpoint_has_ca
-                .then(|| format!(" AWS_CA_BUNDLE={}", quoted(dir.join(CA))));
+                .then(|| format!(" AWS_CA_BUNDLE={}", quoted(dir.join(ca_bundle::FILE))));
             let url = quoted(entrance.endpoint.clone().into());
             lines.push(format!(
                 "  export AWS_ENDPOINT_URL={url}{}",
@@ -217,7 +232,7 @@ fn read_pasted() -> io::Result<String> {
 }
 
 /// Writes the files of an invitation into `dir`. Each is replaced in one step, because a running mount reloads them.
-fn store(dir: &Path, token: &Token, entrance: &Entrance) -> io::Result<()> {
+pub(super) fn store(dir: &Path, token: &Token, entrance: &Entrance) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     let token = format!("{token}\n");
     for (name, content) in [(CA, &entrance.ca), (CRL, &entrance.crl), (TOKEN, &token)] {

@@ -35,6 +35,7 @@ Serve
   server       everything in one process  s3           the S3 gateway
   mount        mount as a file system     console      the web console
   init-cluster set up a secured cluster   public       S3 without a key
+  samba        a drive for Windows and Mac
 Operate
   cluster      show all servers           node         add, drain or remove one
   fsck         check the files            replicas     show or set replication

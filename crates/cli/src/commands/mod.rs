@@ -37,6 +37,7 @@ pub(crate) mod rename;
 pub(crate) mod replicas;
 pub(crate) mod restore;
 pub(crate) mod s3;
+pub(crate) mod samba;
 pub(crate) mod security;
 pub(crate) mod server;
 pub(crate) mod share;

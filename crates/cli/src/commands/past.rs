@@ -52,7 +52,12 @@ fn events(versions: &[Version]) -> Vec<Event> {
             kind,
         };
         if node.version != ended {
-            events.push(event(node.version, "new", "", node.size, node.kind()));
+            // After a gap of thinned-out versions, the author of the name need not have written this version.
+            let is_continued = versions[..number]
+                .last()
+                .is_some_and(|it| matches!(it.ended_by(), Change::Replaced | Change::Modified));
+            let author = if is_continued { "" } else { &version.author };
+            events.push(event(node.version, "new", author, node.size, node.kind()));
         }
         ended = version.until;
         if ended != 0 {
@@ -76,6 +81,7 @@ impl Log {
                 let since = Moment::of_change(node.version);
                 let mut document = json!(ListingRow::new(self.path.clone(), node, Moment::PRESENT));
                 document["since"] = json!(time(since.unix_ms()));
+                document["author"] = json!(version.author);
                 if until != 0 {
                     document["until"] = json!(time(Moment::of_change(until).unix_ms()));
                     document["ended_by"] = json!(change_name(ended_by));

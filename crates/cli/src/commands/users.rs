@@ -14,6 +14,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use minfs_client::proto::address::HostPort;
 use minfs_client::proto::admin::user_change::Change;
 use minfs_client::proto::admin::{self, Entrance, Grant, NewUser, User};
+use minfs_client::proto::limits::is_membership_key;
 use minfs_client::proto::path::CleanPath;
 use minfs_client::{Client, NewKey, Token, TokenLimit, grants, invitation};
 use minfs_daemon::addresses::{META_SERVER, parse_servers};
@@ -67,10 +68,10 @@ pub(crate) enum UserCommand {
     /// Create an S3 key for a user, and print its access key id and secret access key
     Key {
         #[command(flatten)]
-        to: SecretFile,
+        to: NewSecret,
         /// Do not create a key. Instead, delete the key with this id, which also invalidates all tokens that were
         /// derived from it
-        #[arg(long, value_name = "ID", conflicts_with = "to")]
+        #[arg(long, value_name = "ID", conflicts_with_all = ["to", "label"])]
         delete: Option<String>,
         /// The user's name
         name: String,
@@ -82,7 +83,7 @@ pub(crate) enum UserCommand {
     /// revoke the token, delete that key with `minfs user key --delete`.
     Token {
         #[command(flatten)]
-        to: SecretFile,
+        to: NewSecret,
         /// The user's name
         name: String,
     },
@@ -93,7 +94,7 @@ pub(crate) enum UserCommand {
     /// must use TLS: it must be a `minfs server --network` or a secured cluster.
     Invite {
         #[command(flatten)]
-        to: SecretFile,
+        to: NewSecret,
         /// The addresses at which the other machine reaches the site, as host:port,…. Use this if the site is behind
         /// port forwarding [default: the site's own addresses]
         #[arg(long, value_name = "ADDRESSES")]
@@ -103,6 +104,20 @@ pub(crate) enum UserCommand {
         endpoint: Option<String>,
         /// The user's name
         name: String,
+    },
+    /// Show the keys of a user, each with its label and its last use
+    Keys {
+        /// The user's name
+        name: String,
+    },
+    /// Change the label of a key
+    Label {
+        /// The user's name
+        name: String,
+        /// The id of the key, which `minfs user keys` shows
+        id: String,
+        /// Where the key is used, such as "old laptop"
+        label: String,
     },
     /// Show the users with their rights and keys
     List,
@@ -128,6 +143,16 @@ pub(crate) enum TokenCommand {
         #[arg(long = "for", value_name = "TIME", value_parser = duration)]
         lasts: Option<Duration>,
     },
+}
+
+/// The options of the commands that create a key.
+#[derive(Debug, Args)]
+pub(crate) struct NewSecret {
+    #[command(flatten)]
+    file: SecretFile,
+    /// Note where the new key is used, such as "laptop". `minfs user keys` and the console show this label
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    label: String,
 }
 
 /// The option `--to`, which writes a new secret to a file.
@@ -175,9 +200,9 @@ impl SecretFile {
 pub(crate) enum Right {
     /// List and read files, including their history
     Read,
-    /// Read, create, change and delete files
+    /// Read, create, change, delete and restore files
     Write,
-    /// Everything that write allows, plus restore, delete permanently, set quotas and grant rights. At /, this right
+    /// Everything that write allows, plus delete permanently, set quotas and grant rights. At /, this right
     /// allows every operation
     Administer,
 }
@@ -185,6 +210,8 @@ pub(crate) enum Right {
 /// Runs a subcommand of `minfs user`.
 pub(crate) async fn run(client: &Client, out: &mut Output, command: UserCommand) -> Result<Exit, Failure> {
     let (name, change) = match command {
+        UserCommand::Keys { name } => return keys(client, out, &name).await,
+        UserCommand::Label { name, id, label } => (name, Change::LabelKey(admin::KeyLabel { id, label })),
         UserCommand::List => return list(client, out).await,
         UserCommand::Invite {
             to,
@@ -230,21 +257,23 @@ pub(crate) async fn run(client: &Client, out: &mut Output, command: UserCommand)
     Ok(Exit::Ok)
 }
 
-async fn key(client: &Client, out: &mut Output, to: &SecretFile, name: &str) -> Result<Exit, Failure> {
+async fn key(client: &Client, out: &mut Output, to: &NewSecret, name: &str) -> Result<Exit, Failure> {
     let make = async |out: &mut Output| {
         let NewKey { id, secret } = client.add_key(name).await?;
+        client.label_new_key(name, &id, &to.label).await?;
         out.result(&json!({"user": name, "key": id}), &id);
         Ok((secret, Exit::Ok))
     };
-    to.fill(out, make).await
+    to.file.fill(out, make).await
 }
 
-async fn token(client: &Client, out: &mut Output, to: &SecretFile, name: &str) -> Result<Exit, Failure> {
+async fn token(client: &Client, out: &mut Output, to: &NewSecret, name: &str) -> Result<Exit, Failure> {
     let make = async |_: &mut Output| {
         let (token, id) = client.add_token(name).await?;
+        client.label_new_key(name, &id, &to.label).await?;
         Ok((token.to_string(), id))
     };
-    let id = to.fill(out, make).await?;
+    let id = to.file.fill(out, make).await?;
     out.if_json(&json!({"user": name, "key": id}));
     Ok(Exit::Ok)
 }
@@ -279,16 +308,17 @@ async fn entrance(
 async fn invite(
     client: &Client,
     out: &mut Output,
-    to: &SecretFile,
+    to: &NewSecret,
     name: &str,
     entrance: Entrance,
 ) -> Result<Exit, Failure> {
     let servers = entrance.servers.clone();
     let make = async |_: &mut Output| {
         let (made, key) = client.invite(name, entrance).await?;
+        client.label_new_key(name, &key, &to.label).await?;
         Ok((invitation::text(&made), key))
     };
-    let id = to.fill(out, make).await?;
+    let id = to.file.fill(out, make).await?;
     out.if_json(&json!({"user": name, "key": id, "servers": servers}));
     out.note(printable(&format!(
         "on the other machine, run `minfs connect` with this invitation. To end the access: minfs user key {name} --delete {id}"
@@ -327,11 +357,42 @@ async fn list(client: &Client, out: &mut Output) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
+async fn keys(client: &Client, out: &mut Output, name: &str) -> Result<Exit, Failure> {
+    let found = client.users().await?.into_iter().find(|user| user.name == name);
+    let mut user = found.ok_or_else(|| {
+        minfs_client::Error::NotFound(format!("there is no user {name}, or you may not see it"))
+    })?;
+    user.keys.retain(|key| !is_membership_key(&key.id));
+    if out.json() {
+        out.document(&document(&user));
+        return Ok(Exit::Ok);
+    }
+    let mut rows = vec![["KEY", "CREATED", "LAST USED", "LABEL"].map(str::to_owned)];
+    for key in user.keys {
+        let used = if key.used_ms == 0 {
+            "-".to_owned()
+        } else {
+            out.style().time(key.used_ms)
+        };
+        rows.push([
+            printable(&key.id),
+            out.style().time(key.since_ms),
+            used,
+            printable(&key.label),
+        ]);
+    }
+    out.table(&rows);
+    Ok(Exit::Ok)
+}
+
 fn document(user: &User) -> serde_json::Value {
     let grants = user.grants.iter();
     let grants = grants.map(|grant| json!({"path": grant.path, "right": grants::word(grant.right())}));
     let keys = user.keys.iter();
-    let keys = keys.map(|key| json!({"id": key.id, "since": time(key.since_ms)}));
+    let keys = keys.map(|key| {
+        let used = (key.used_ms != 0).then(|| time(key.used_ms));
+        json!({"id": key.id, "since": time(key.since_ms), "label": key.label, "last_used": used})
+    });
     json!({
         "name": user.name,
         "uid": user.uid,

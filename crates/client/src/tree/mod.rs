@@ -54,6 +54,7 @@
 
 mod listing;
 mod readable;
+mod refill;
 mod run;
 mod undo;
 

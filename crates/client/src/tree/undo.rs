@@ -8,8 +8,9 @@ use minfs_proto::v1::{Change, Copy, Require, Version};
 
 use super::listing::has_same_bytes;
 use super::readable::check_replacement;
+use super::refill::{refill, undelete};
 use crate::files::{Files, TransferError, TransferOptions};
-use crate::{Client, Error, Kind, Moment, Node, Operation, Result, Target};
+use crate::{Client, Error, Kind, Moment, Node, Operation, Outcome, Result, Target};
 
 /// An empty file that was changed again within this many milliseconds was only a step of a save.
 const SAVE_MS: i64 = 10_000;
@@ -52,22 +53,23 @@ pub fn undo<'a>(
         if is_file && let Some(undone) = undo_save(client, from, to, verifies).await? {
             return Ok(undone);
         }
-        let (at, is_complete) = match client.restore(from, Some(to.into())).await {
+        let last = last_version(client, from).await;
+        let (mut at, is_complete) = match client.restore(from, Some(to.into())).await {
             Ok(restored) => (Moment::of_change(restored.at), restored.complete),
             // Only an administrator may search all that was ever deleted. Others restore what they can read.
-            Err(Error::Denied(_)) => {
-                let at = last_seen(client, from).await?;
-                if client
-                    .find(to)
-                    .await?
-                    .is_some_and(|there| from != to || there.kind() == Kind::Directory)
-                {
-                    return Err(Error::AlreadyExists(format!("already exists: {to}")));
-                }
-                (at, false)
-            }
+            Err(Error::Denied(_)) => undelete_as_writer(client, &last.clone()?, from, to).await?,
             Err(error) => return Err(error),
         };
+        if let Some(removed) = last
+            .ok()
+            .filter(|last| is_complete && last.until - 1 == at.number())
+        {
+            at = refill(client, &removed).await.map_err(|error| {
+                Error::FailedPrecondition(format!(
+                    "{to} is back only in part, so restore it with --in-place and --at: {error}"
+                ))
+            })?;
+        }
         Ok(Undone {
             at,
             is_complete,
@@ -78,18 +80,7 @@ pub fn undo<'a>(
 
 /// Restores the previous content of an existing file. Returns `None` unless the name was a file before, too.
 async fn undo_save(client: &Client, from: &str, to: &str, verifies: bool) -> Result<Option<Undone>> {
-    let Some((parent, name)) = from.rsplit_once('/') else {
-        return Ok(None);
-    };
-    // The inode finds the directory in the past even if it has been renamed. A user may lack the right to look it up.
-    let file = match client.stat(&format!("{parent}/")).await {
-        Ok(directory) => Target {
-            directory: directory.inode,
-            path: name.to_owned(),
-        },
-        Err(Error::Denied(_)) => from.into(),
-        Err(error) => return Err(error),
-    };
+    let file = by_inode_of_parent(client, from).await?;
     let history = client.recent_history(from.into(), FIRST_VERSIONS, |versions| {
         split(versions).is_none_or(|(now, earlier)| earlier.iter().any(|(then, _)| surely_differs(then, now)))
     });
@@ -176,27 +167,39 @@ async fn are_equal(files: &Files, file: &Target, at: Moment) -> std::result::Res
     Ok(true)
 }
 
-/// Returns the last moment at which an earlier entry was at `path`. It may have gone with a directory above it.
-async fn last_seen(client: &Client, path: &str) -> Result<Moment> {
-    let ancestors = path
-        .rmatch_indices('/')
-        .map(|(end, _)| &path[..end])
-        .filter(|above| !above.is_empty());
-    for name in [path].into_iter().chain(ancestors) {
-        let versions = match client.newest_versions(name, FIRST_VERSIONS).await {
-            Err(Error::NotFound(_)) => continue,
-            Err(Error::Denied(_)) if name != path => break,
-            versions => versions?,
-        };
-        let has_gone = |it: &&Version| {
-            it.until > 0 && !it.is_interim && (name == path || it.ended_by() != Change::Modified)
-        };
-        for version in versions.iter().rev().filter(has_gone) {
-            let at = Moment::of_change(version.until - 1);
-            if client.at(at).find(path).await?.is_some() {
-                return Ok(at);
-            }
-        }
+/// Returns a target that finds `path` in the past even if a directory above it has been renamed since.
+async fn by_inode_of_parent(client: &Client, path: &str) -> Result<Target> {
+    let (parent, name) = path.rsplit_once('/').unwrap_or_default();
+    match client.stat(&format!("{parent}/")).await {
+        Ok(directory) => Ok(Target {
+            directory: directory.inode,
+            path: name.to_owned(),
+        }),
+        Err(Error::Denied(_)) => Ok(path.into()),
+        Err(error) => Err(error),
     }
-    Err(Error::NotFound(format!("nothing was deleted: {path}")))
+}
+
+/// Returns the newest version at `path` that has ended.
+async fn last_version(client: &Client, path: &str) -> Result<Version> {
+    let versions = client.newest_versions(path, FIRST_VERSIONS).await?;
+    let last = versions.into_iter().rfind(|it| it.until > 0 && !it.is_interim);
+    last.ok_or_else(|| Error::NotFound(format!("nothing was deleted: {path}")))
+}
+
+/// Brings `last` back with the right to write. Returns its last moment, and whether nothing is left to do.
+async fn undelete_as_writer(client: &Client, last: &Version, from: &str, to: &str) -> Result<(Moment, bool)> {
+    let at = Moment::of_change(last.until - 1);
+    let is_directory = last.node.as_ref().is_some_and(super::is_folder);
+    match client.find(to).await? {
+        Some(there) if from != to || is_directory || super::is_folder(&there) => {
+            Err(Error::AlreadyExists(format!("already exists: {to}")))
+        }
+        None if from == to => {
+            let operation = undelete(last, by_inode_of_parent(client, from).await?, to.into());
+            let is_whole = matches!(client.change(operation).await?, Outcome::Restored(it) if it.complete && it.at == at.number());
+            Ok((at, is_whole || !is_directory))
+        }
+        Some(_) | None => Ok((at, false)),
+    }
 }

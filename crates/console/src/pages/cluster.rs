@@ -78,6 +78,8 @@ struct Cluster {
     backup: Option<Backup>,
     certificates: Vec<(String, Time)>,
     hosts: Vec<Host>,
+    /// Whether mounts and commands on other machines connect with TLS.
+    has_entrance: bool,
     /// The data for the plots: each MetaServer's address, its number of requests, and their total duration in seconds.
     counters: Vec<(String, [f64; 2])>,
 }
@@ -134,7 +136,6 @@ pub(crate) async fn cluster(visit: &Visit) -> Result<Response> {
                 .unwrap_or_default(),
         );
     }
-    certificates.sort_by_key(|(_, time)| time.0);
     let backup = of_leader("backup_every_seconds").map(|_| Backup {
         last: of_leader("backup_age_seconds").map(|age| Time(Time::now().0 - (age * 1000.0) as i64)),
         has_failed: of_leader("backup_failed") == Some(1.0),
@@ -178,6 +179,9 @@ pub(crate) async fn cluster(visit: &Visit) -> Result<Response> {
         ));
     }
     level = findings.iter().map(|(level, _)| *level).fold(level, Level::max);
+    // These are added after the warnings, because `minfs security issue` does not renew them.
+    certificates.extend(https_certificates(&client));
+    certificates.sort_by_key(|(_, time)| time.0);
     certificates.truncate(3);
     let page = Cluster {
         level,
@@ -192,6 +196,7 @@ pub(crate) async fn cluster(visit: &Visit) -> Result<Response> {
         repairs: upkeep.map(|it| [it.repairs_running, it.repairs_waiting, it.relocations].map(number)),
         backup,
         certificates,
+        has_entrance: console.has_entrance(),
         hosts: servers::by_host(&cluster),
         counters: reachable
             .iter()
@@ -364,6 +369,22 @@ fn space([live, past, free]: [Option<f64>; 3], upkeep: Option<&GetUpkeepResponse
 
 fn time_of(time: SystemTime) -> Time {
     Time(DateTime::<Utc>::from(time).timestamp_millis())
+}
+
+fn https_certificates(client: &Client) -> Vec<(String, Time)> {
+    let https = client.options().tls.https();
+    let own = https
+        .own
+        .as_ref()
+        .map(|own| ("this server, which renews it", own.expires(SystemTime::now())));
+    let public = https
+        .public
+        .as_ref()
+        .and_then(|public| Some(("HTTPS, from a public CA", public.expires()?)));
+    own.into_iter()
+        .chain(public)
+        .map(|(name, end)| (name.to_owned(), time_of(end)))
+        .collect()
 }
 
 fn own_certificates(client: &Client) -> Vec<(String, Time)> {

@@ -80,7 +80,7 @@ pub(crate) async fn file(visit: &Visit, asked: &PageLocation, pair: &Pair) -> Re
     };
     let (text, versions) = tokio::join!(text, history(visit, place));
     let (present, versions) = versions?;
-    let mut events = events(&present, node, &versions, &users(visit).await);
+    let mut events = events(&present, node, &versions);
     let has_older = events.len() > VERSIONS;
     events.truncate(VERSIONS);
     // A read error does not fail the page, because the list of versions is needed most when the content is unreadable.
@@ -157,20 +157,9 @@ async fn history(visit: &Visit, place: &PageLocation) -> Result<(PageLocation, V
     Ok((PageLocation { path, at }, versions))
 }
 
-/// Returns the uids and names of the users that the signed-in user may see.
-async fn users(visit: &Visit) -> Vec<(u32, String)> {
-    let users = visit.client().users().await.unwrap_or_default();
-    users.into_iter().map(|user| (user.uid, user.name)).collect()
-}
-
 /// Builds the rows of a file's history, newest first. The servers record who ended each version, and that user is the
 /// author of the next version.
-fn events(
-    place: &PageLocation,
-    shown_node: &Node,
-    versions: &[Version],
-    users: &[(u32, String)],
-) -> Vec<Event> {
+fn events(place: &PageLocation, shown_node: &Node, versions: &[Version]) -> Vec<Event> {
     let (mut events, mut before) = (Vec::new(), None::<(&Version, PageLocation)>);
     // The stamp at which a mount began to write the next version.
     let mut interim = None;
@@ -188,7 +177,6 @@ fn events(
         let ended = before
             .as_ref()
             .filter(|(before, _)| before.until <= node.version && !is_gone(before));
-        let owner = users.iter().find(|(uid, _)| *uid == node.uid);
         let is_file = node.kind() == Kind::File;
         events.push(Event {
             time: Time::of_change(node.version),
@@ -199,10 +187,10 @@ fn events(
             },
             // Name the author only if the two versions are adjacent. Other versions between them may have been thinned
             // out of the history.
-            who: match (ended, owner) {
-                (Some((before, _)), _) if before.until == began => shown(&before.caller).into_owned(),
-                (None, Some((_, name))) => format!("owner {name}"),
-                _ => String::new(),
+            who: match ended {
+                Some((before, _)) if before.until == began => shown(&before.caller).into_owned(),
+                Some(_) => String::new(),
+                None => shown(&version.author).into_owned(),
             },
             size: if is_file { size(node.size) } else { String::new() },
             diff: before

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use askama::Template;
 use minfs_client::proto::path::CleanPath;
-use minfs_client::tree::{Listing, Mode, Next, Pair, Since, is_folder};
+use minfs_client::tree::{Mode, Next, Pair, Since, is_folder};
 use minfs_client::{Kind, Node};
 
 use super::content::Media;
@@ -12,6 +12,7 @@ use super::edit::has_history;
 use super::file;
 use super::notice::Notice;
 use super::public::Lookup;
+use super::search::{Order, Search, folder_sides, listing};
 use crate::failure::Result;
 use crate::place::{PageLocation, encode};
 use crate::response::{self, Response, redirect};
@@ -35,6 +36,8 @@ struct Row {
     name: String,
     /// The percent-encoded name, which selects this row in a form. See [`crate::params::Params::items`].
     item: String,
+    /// For a row from a subfolder, the path of that subfolder from the page's folder. Otherwise it is empty.
+    within: String,
     place: PageLocation,
     icon: Icon,
     is_folder: bool,
@@ -51,6 +54,15 @@ struct Row {
 }
 
 impl Row {
+    /// Builds the row for an entry of `folder`, which is the page's folder `top` or lies below it.
+    fn found(top: &PageLocation, folder: &PageLocation, pair: &Pair, lookup: &Lookup<'_>) -> Row {
+        let within = folder.path.as_str()[top.path.as_str().len()..].trim_start_matches('/');
+        Row {
+            within: shown(within).into_owned(),
+            ..Row::new(folder, pair, lookup)
+        }
+    }
+
     fn new(folder: &PageLocation, pair: &Pair, lookup: &Lookup<'_>) -> Row {
         let node = pair.node();
         let place = match pair.then() {
@@ -62,6 +74,7 @@ impl Row {
         Row {
             name: shown(&node.name).into_owned(),
             item: encode(&node.name),
+            within: String::new(),
             icon: icon_of(node),
             is_folder: is_folder(node),
             link_to: shown(&node.link_to).into_owned(),
@@ -115,6 +128,10 @@ struct Folder<'a> {
     public: String,
     filter: &'a str,
     only_changes: bool,
+    in_subfolders: bool,
+    order: Order,
+    /// What a search or a sorted list leaves out.
+    left_out: String,
     rows: Vec<Row>,
     /// The URLs of the first page and of the next page.
     first: Option<String>,
@@ -156,43 +173,44 @@ async fn folder(visit: &Visit, place: &PageLocation, pair: &Pair) -> Result<Resp
     let params = visit.params();
     let (filter, after) = (params.get("filter").trim(), params.get("after"));
     let only_changes = place.is_past() && params.has("changes");
-    let (existed, exists) = (
-        pair.then().is_some_and(is_folder),
-        pair.now().is_some_and(is_folder),
-    );
-    let sides = [existed.then(|| place.clone()), exists.then(|| place.present())];
-    let (search, batch) = match filter.is_empty() && !only_changes {
-        true => (SEARCH.0, ROWS as u32 + 1),
-        false => (SEARCH.1, FILTERED),
-    };
-    let (mut listing, deadline) = (
-        Listing::new(
-            sides.map(|side| side.map(|side| side.side(visit.client()))),
-            after,
-            batch,
-        ),
-        Instant::now() + search,
-    );
+    let in_subfolders = params.has("subfolders");
+    let order = Order::parse(params.get("sort"))?;
+    let [existed, exists] = folder_sides(pair);
     let lookup = Lookup::at(visit, place).await?;
-    let (mut rows, wanted) = (Vec::<Row>::new(), folded(filter));
-    let next = loop {
-        match listing.next(Some(deadline)).await? {
-            Next::Pair(_) if rows.len() == ROWS => break rows.last().map(|row| row.place.name().to_owned()),
-            Next::Pair(pair) => {
-                let is_unchanged = pair.since() == Since::Same && !is_folder(pair.node());
-                if folded(&pair.node().name).contains(&wanted) && !(only_changes && is_unchanged) {
-                    rows.push(Row::new(place, &pair, &lookup));
-                }
-            }
-            Next::Late(behind) => break Some(behind),
-            Next::End => break None,
-        }
+    let wanted = folded(filter);
+    let matches = |pair: &Pair| {
+        let is_unchanged = pair.since() == Since::Same && !is_folder(pair.node());
+        folded(&pair.node().name).contains(&wanted) && !(only_changes && is_unchanged)
     };
-    // Sort only if the whole folder fits on one page. Pagination needs the order in which the MetaServers return the
-    // entries.
-    if after.is_empty() && next.is_none() {
-        rows.sort_by_cached_key(|row| (!row.is_folder, row.name.to_lowercase()));
-    }
+    let mut left_out = String::new();
+    let (rows, next) = if in_subfolders || order != Order::Name {
+        let search = Search {
+            matches: &matches,
+            order,
+            in_subfolders,
+            max_rows: ROWS,
+        };
+        let found = search.run(visit.client(), place, pair).await?;
+        left_out = found.remark();
+        let mut rows = Vec::new();
+        // The rows may come from several buckets, each with its own public access.
+        for same_folder in found.rows.chunk_by(|(one, _), (other, _)| one.path == other.path) {
+            let lookup = Lookup::at(visit, &same_folder[0].0).await?;
+            rows.extend(
+                same_folder
+                    .iter()
+                    .map(|(folder, pair)| Row::found(place, folder, pair, &lookup)),
+            );
+        }
+        (rows, None)
+    } else {
+        let is_filtered = !filter.is_empty() || only_changes;
+        let (pairs, next) = page_by_name(visit, place, pair, is_filtered, matches).await?;
+        (
+            pairs.iter().map(|pair| Row::new(place, pair, &lookup)).collect(),
+            next,
+        )
+    };
     let mut first = place.url("files");
     if !filter.is_empty() {
         first += &format!("&filter={}", encode(filter));
@@ -210,12 +228,48 @@ async fn folder(visit: &Visit, place: &PageLocation, pair: &Pair) -> Result<Resp
         summary: pair.now().map(summary).unwrap_or_default(),
         filter,
         only_changes,
+        in_subfolders,
+        order,
+        left_out,
         public: lookup.tag(place, pair.node()),
         rows,
         next: next.map(|behind| format!("{first}&after={}", encode(&behind))),
         first: (!after.is_empty()).then_some(first),
     };
     visit.page("files", &place.title(), &page)
+}
+
+/// Returns the next page of matching entries, and the name after which the following page begins.
+async fn page_by_name(
+    visit: &Visit,
+    place: &PageLocation,
+    pair: &Pair,
+    is_filtered: bool,
+    matches: impl Fn(&Pair) -> bool,
+) -> Result<(Vec<Pair>, Option<String>)> {
+    let after = visit.params().get("after");
+    let (time, batch) = if is_filtered {
+        (SEARCH.1, FILTERED)
+    } else {
+        (SEARCH.0, ROWS as u32 + 1)
+    };
+    let mut listing = listing(visit.client(), place, folder_sides(pair), after, batch);
+    let deadline = Instant::now() + time;
+    let mut pairs = Vec::<Pair>::new();
+    let next = loop {
+        match listing.next(Some(deadline)).await? {
+            Next::Pair(_) if pairs.len() == ROWS => break pairs.last().map(|last| last.node().name.clone()),
+            Next::Pair(pair) => pairs.extend(Some(*pair).filter(&matches)),
+            Next::Late(behind) => break Some(behind),
+            Next::End => break None,
+        }
+    };
+    // Sort only if the whole folder fits on one page. Pagination needs the order in which the MetaServers return the
+    // entries.
+    if after.is_empty() && next.is_none() {
+        pairs.sort_by_cached_key(|pair| (!is_folder(pair.node()), shown(&pair.node().name).to_lowercase()));
+    }
+    Ok((pairs, next))
 }
 
 /// Formats the total size and the number of items of a folder, together with its quota.

@@ -16,6 +16,7 @@ pub(crate) mod mounts;
 pub(crate) mod notice;
 pub(crate) mod public;
 pub(crate) mod restore;
+mod search;
 pub(crate) mod servers;
 pub(crate) mod share;
 pub(crate) mod sign_on;

@@ -6,6 +6,7 @@ use http::StatusCode;
 use minfs_client::keys::TemporaryKey;
 use minfs_client::proto::address::HostPort;
 use minfs_client::{Client, Kind, Moment};
+use minfs_daemon::shell::{PersonalMount, quoted};
 use minfs_s3::public::{Public, place_of};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -15,7 +16,7 @@ use crate::failure::{Failure, Result};
 use crate::place::{PageLocation, encode};
 use crate::response::Response;
 use crate::signature::{Purpose, Signer};
-use crate::text::{Time, quoted};
+use crate::text::Time;
 use crate::visit::{Request, Visit};
 
 const IN_URL: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
@@ -187,10 +188,7 @@ pub(crate) fn commands(visit: &Visit) -> Result<Response> {
             ("rclone", rclone),
         ]);
     }
-    let (servers, path) = (
-        quoted(&visit.client().addresses().join(",")),
-        quoted(place.path.as_str()),
-    );
+    let servers = quoted(&visit.client().addresses().join(","));
     let has_entrance = visit.request.console.has_entrance();
     // After `minfs connect`, the user's profile contains the server addresses. Passing `--server` would disable that
     // profile.
@@ -199,10 +197,11 @@ pub(crate) fn commands(visit: &Visit) -> Result<Response> {
     } else {
         format!(" --server {servers}")
     };
-    commands.push((
-        "Mount",
-        format!("mkdir -p ~/minfs && minfs{server} mount --daemon {path} ~/minfs"),
-    ));
+    let mount = PersonalMount {
+        path: place.path.as_str(),
+        name: "minfs",
+    };
+    commands.push(("Mount", mount.command(&format!("minfs{server}"))));
     let page = Connect {
         place: &place,
         commands,

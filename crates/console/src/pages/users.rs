@@ -3,7 +3,7 @@
 use askama::Template;
 use minfs_client::keys::TemporaryKey;
 use minfs_client::proto::admin::user_change::Change;
-use minfs_client::proto::admin::{Grant, NewUser, Right, User};
+use minfs_client::proto::admin::{Grant, KeyInfo, NewUser, Right, User};
 use minfs_client::proto::limits::is_membership_key;
 use minfs_client::proto::metadata::GATEWAY_ITSELF;
 use minfs_client::{NewKey, invitation};
@@ -32,7 +32,7 @@ struct Account {
     url: String,
     /// For each grant: the right, the path, and the query parameter for that path.
     grants: Vec<(String, String, String)>,
-    keys: Vec<(String, Time)>,
+    keys: Vec<KeyInfo>,
 }
 
 impl Account {
@@ -52,7 +52,6 @@ impl Account {
                 .keys
                 .into_iter()
                 .filter(|key| !is_membership_key(&key.id))
-                .map(|key| (key.id, Time(key.since_ms)))
                 .collect(),
             name: user.name,
             uid: user.uid,
@@ -156,6 +155,7 @@ pub(crate) async fn change(visit: &Visit) -> Result<Response> {
             "this session is from before an upgrade: sign in again to make a key",
         ));
     }
+    let label = params.get("label").trim();
     let change = match params.get("change") {
         "add" => Change::Add(NewUser::default()),
         "delete" => {
@@ -178,11 +178,24 @@ pub(crate) async fn change(visit: &Visit) -> Result<Response> {
                 .await?;
             return Ok(redirect(&back));
         }
+        "label-key" => {
+            let manager = if session.is_some() { &as_gateway } else { client };
+            manager.label_key(account, params.get("key"), label).await?;
+            return Ok(redirect(&back));
+        }
         "delete-key" => Change::DeleteKey(params.get("key").to_owned()),
         "add-key" => {
             let key = match session.and_then(TemporaryKey::new_lasting) {
-                Some((origin, key)) => as_gateway.import_key(account, &origin).await.map(|()| key)?,
-                None => client.add_key(account).await?,
+                Some((origin, key)) => {
+                    as_gateway.import_key(account, &origin).await?;
+                    as_gateway.label_new_key(account, &origin.id, label).await?;
+                    key
+                }
+                None => {
+                    let key = client.add_key(account).await?;
+                    client.label_new_key(account, &key.id, label).await?;
+                    key
+                }
             };
             let back = &back;
             return visit.page(view, "New key", &Secret { account, key, back });
@@ -194,14 +207,14 @@ pub(crate) async fn change(visit: &Visit) -> Result<Response> {
                 "an invitation would outlive your account at the provider: add a user for the mount, and invite that",
             ));
         }
-        "invite" => return invite(visit, account, &back).await,
+        "invite" => return invite(visit, account, label, &back).await,
         other => return Err(Failure::invalid(format!("'{other}' is no change of a user"))),
     };
     client.change_user(account, change).await?;
     Ok(redirect(&back))
 }
 
-async fn invite(visit: &Visit, account: &str, back: &str) -> Result<Response> {
+async fn invite(visit: &Visit, account: &str, label: &str, back: &str) -> Result<Response> {
     let console = &visit.request.console;
     // Only the console's own client may ask the MetaServers for their addresses. The key is still created with the
     // signed-in user's rights.
@@ -210,6 +223,7 @@ async fn invite(visit: &Visit, account: &str, back: &str) -> Result<Response> {
         entrance.endpoint = console.settings.s3_endpoint.clone().unwrap_or_default();
     }
     let (made, key) = visit.client().invite(account, entrance).await?;
+    visit.client().label_new_key(account, &key, label).await?;
     let (key, text) = (&key, &invitation::text(&made));
     visit.page(
         &visit.request.view,

@@ -4,7 +4,7 @@
 //! inode, and `OpenFile`, which exists once for each `open` call.
 //!
 //! - `write` buffers writes and commits them in order, and `sync` waits for those commits. `privileges` clears setuid
-//!   bits after a write.
+//!   bits after a write, and `quota` refuses a write under a full quota.
 //! - `edit` truncates, punches holes, and copies by sharing blocks.
 //! - `read` reads with read-ahead, and finds holes. `small` prefetches small files in batches. `known` caches recently
 //!   written bytes.
@@ -21,6 +21,7 @@ mod known;
 mod locks;
 mod pages;
 mod privileges;
+mod quota;
 mod ranges;
 mod read;
 mod show;
@@ -43,6 +44,7 @@ use self::known::KnownRanges;
 pub(crate) use self::locks::END;
 use self::locks::Locks;
 use self::pages::{KernelView, Pages};
+pub(crate) use self::quota::Unlimited;
 use self::read::{ReadAhead, View};
 pub(crate) use self::show::RefreshReason;
 pub(crate) use self::small::{SMALL, SmallFiles};
@@ -122,6 +124,8 @@ pub(crate) struct OpenFile {
     writer: Mutex<Writer>,
     /// Set when this descriptor lost writes or locks because the session ended. All later calls on it fail with `EIO`.
     is_lost: AtomicBool,
+    /// Whether a write through this descriptor has found room under the quotas, so that later ones do not ask.
+    has_room: AtomicBool,
     /// The logical clock of [`Losses`](crate::losses::Losses) at this descriptor's last `write` and last `fsync`.
     /// Earlier losses are not reported again.
     told_write: AtomicU64,
@@ -144,6 +148,7 @@ impl OpenFile {
             refused: Mutex::default(),
             writer: Mutex::new(Writer::None),
             is_lost: AtomicBool::new(false),
+            has_room: AtomicBool::new(false),
             told_write: opened.into(),
             told_fsync: opened.into(),
         }

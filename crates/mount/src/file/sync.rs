@@ -21,6 +21,9 @@ impl OpenFile {
         if lost == Some(Errno::EIO) && self.has_written() {
             self.is_lost.store(true, Ordering::Relaxed);
         }
+        if lost == Some(Errno::EDQUOT) {
+            self.has_room.store(false, Ordering::Relaxed);
+        }
         self.check().and(lost.map_or(Ok(()), Err))
     }
 
@@ -31,7 +34,7 @@ impl OpenFile {
         let (own, any) = {
             let mut losses = fs.losses();
             let own = losses.sync(self.file.number, uid, self.told_fsync.load(Ordering::Relaxed));
-            let any = losses.sync_any();
+            let any = losses.sync_any(uid);
             self.told_fsync.store(losses.now(), Ordering::Relaxed);
             self.told_write.store(losses.now(), Ordering::Relaxed);
             (own, any)
@@ -76,7 +79,7 @@ impl Fs {
         let drained = self.leases.drained().await;
         let mut losses = self.losses();
         let own = losses.sync(number, uid, open.synced.load(Ordering::Relaxed));
-        let any = losses.sync_any();
+        let any = losses.sync_any(uid);
         open.synced.store(losses.now(), Ordering::Relaxed);
         own.or(any.then_some(Errno::EIO)).map_or(drained, Err)
     }

@@ -61,9 +61,7 @@ impl Requests {
                 |of_name, of_attr| match found {
                     None if of_name.is_zero() => reply.error(Errno::ENOENT),
                     None => reply.entry(&of_name, &attr_of(0, &Node::default()), GENERATION),
-                    Some(attr) => {
-                        reply.entry_with_ttls(&of_attr, &of_name, &fs.owners.shown(attr), GENERATION)
-                    }
+                    Some(attr) => reply.entry_with_ttls(&of_attr, &of_name, &fs.shown(attr), GENERATION),
                 },
             );
         }
@@ -82,7 +80,7 @@ impl Requests {
                 reply.created_with_ttls(
                     &of_attr,
                     &of_name,
-                    &fs.owners.shown(attr),
+                    &fs.shown(attr),
                     GENERATION,
                     FileHandle(handle),
                     caching(flags),
@@ -99,7 +97,7 @@ impl Requests {
     ) -> impl FnOnce(ReplyStatx, FileAttr) + use<> {
         let (fs, pid) = (self.fs.clone(), req.pid());
         move |reply, attr| {
-            let mut extended = StatxAttr::from(fs.owners.shown(attr));
+            let mut extended = StatxAttr::from(fs.shown(attr));
             extended.btime = Some(attr.crtime).filter(|time| *time != UNIX_EPOCH);
             fs.answer(pid, None, Some((ino.0, &attr)), |_, ttl| {
                 reply.statx(&ttl, &extended)
@@ -111,7 +109,7 @@ impl Requests {
         let (fs, pid) = (self.fs.clone(), req.pid());
         move |reply, attr| {
             fs.answer(pid, None, Some((ino.0, &attr)), |_, ttl| {
-                reply.attr(&ttl, &fs.owners.shown(attr))
+                reply.attr(&ttl, &fs.shown(attr))
             })
         }
     }

@@ -81,7 +81,7 @@ impl Fs {
         for (entry, next, found) in entries {
             let (attr, (of_name, of_attr)) = match found {
                 Some((place, attr)) => (
-                    self.owners.shown(attr),
+                    self.shown(attr),
                     answering.times(Some(place), Some((entry.number, &attr)), None),
                 ),
                 None => (without_attributes(entry), (Duration::ZERO, Duration::ZERO)),

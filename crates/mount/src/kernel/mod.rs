@@ -27,12 +27,12 @@ use futures::FutureExt;
 use minfs_client::names::escape;
 use minfs_client::proto::v1::{Lock, LockConflict, LockMode};
 use minfs_client::{AttributeChange, Node};
-use rustix::fs::FileType;
+use rustix::fs::{FileType, OFlags};
 use tokio::sync::oneshot;
 
 use self::answers::{caching, done, sized};
 use self::write::Write;
-use crate::file::END;
+use crate::file::{END, has};
 use crate::inodes::ChildName;
 use crate::metadata::Changes;
 use crate::names::new_node;
@@ -59,7 +59,12 @@ fn lock_of(owner: LockOwner, start: u64, end: u64, kind: i32, pid: u32) -> Lock 
 
 fn setter(req: &Request) -> Setter {
     let (pid, (uid, gid)) = (req.pid(), account(req).unzip());
-    Setter { pid, uid, gid }
+    Setter {
+        pid,
+        uid,
+        gid,
+        may_be_mapped: req.uid().is_none(),
+    }
 }
 
 /// Returns the caller's uid and gid. On a mount that allows id-mapping, the kernel omits them from requests, so they
@@ -74,7 +79,8 @@ fn uid_of(req: &Request) -> Option<u32> {
 
 async fn attributes_of(call: Call, ino: INodeNo, fh: Option<FileHandle>) -> Result<FileAttr, Errno> {
     call.fs.leases.gate(call.fs.inode_of(ino.0)).await;
-    call.fs.getattr(ino.0, fh.map(|fh| fh.0)).await
+    let fresh = call.fs.getattr(ino.0, fh.map(|fh| fh.0));
+    call.fs.or_last(ino.0, |last| &last.root, fresh).await
 }
 
 impl Requests {
@@ -129,9 +135,9 @@ impl Filesystem for Requests {
             | InitFlags::FUSE_EXPORT_SUPPORT;
         let added = config.add_capabilities(needed | useful & config.capabilities());
         added.map_err(|missing| io::Error::other(format!("the kernel lacks {missing:?}")))?;
-        // Kubernetes pods in user namespaces need id-mapped mounts. The capability is unavailable without `allow_other`
-        // and before Linux 6.12.
-        let _ = config.add_capabilities(InitFlags::FUSE_ALLOW_IDMAP);
+        if self.fs.allows_id_mapping && config.add_capabilities(InitFlags::FUSE_ALLOW_IDMAP).is_err() {
+            log::warn!("this mount cannot be id-mapped: that needs allow_other and Linux 6.12");
+        }
         let expires = config.capabilities().contains(InitFlags::FUSE_HAS_EXPIRE_ONLY);
         self.fs.notices.expires.store(expires, Ordering::Relaxed);
         let _ = config.set_max_write(1 << 20);
@@ -369,6 +375,9 @@ impl Filesystem for Requests {
     }
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
+        if has(flags.0, OFlags::RWMODE) {
+            self.fs.note_writing_account(ino.0, uid_of(req));
+        }
         let work = |call: Call| async move { call.fs.open(call.pid, ino.0, flags.0).await };
         self.serve(("open", req), reply, work, move |reply, handle| {
             reply.opened(FileHandle(handle), caching(flags.0));
@@ -501,7 +510,13 @@ impl Filesystem for Requests {
     }
 
     fn statfs(&self, req: &Request, ino: INodeNo, reply: ReplyStatfs) {
-        let work = |call: Call| async move { call.unless_unmounting(call.fs.space(ino.0).await) };
+        let work = |call: Call| async move {
+            call.unless_unmounting(
+                call.fs
+                    .or_last(ino.0, |last| &last.space, call.fs.space(ino.0))
+                    .await,
+            )
+        };
         self.serve(("statfs", req), reply, work, |reply, space| space.answer(reply));
     }
 

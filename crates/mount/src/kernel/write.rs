@@ -73,7 +73,13 @@ impl Requests {
         };
         let is_privileged = is_direct && open.file.has_privileges(clears_setuid);
         let _runtime = self.runtime.enter();
-        let resizing = open.file.begin_write().now_or_never().filter(|_| !is_privileged);
+        let needs_room = !write.how.contains(WriteFlags::FUSE_WRITE_CACHE)
+            && open.unchecked_growth(&self.fs, placement, length).is_some();
+        let resizing = open
+            .file
+            .begin_write()
+            .now_or_never()
+            .filter(|_| !is_privileged && !needs_room);
         let admitted = resizing
             .as_ref()
             .map(|_| open.admit(&self.fs, req.pid(), length).now_or_never());
@@ -89,6 +95,9 @@ impl Requests {
         drop(resizing);
         let data = buffered.map_or_else(|| write.data.to_vec(), |_| Vec::new());
         let work = |Call { fs, pid, .. }| async move {
+            if needs_room {
+                open.check_quota(&fs, placement, length).await?;
+            }
             let _resizing = open.file.begin_write().await;
             let meets_pages = match buffered {
                 Some(buffered) => buffered?,

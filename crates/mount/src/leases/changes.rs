@@ -413,6 +413,16 @@ impl Leases {
         Some(node)
     }
 
+    /// Returns whether a write lease on `directory` shows that no quota stands in the way of `bytes` more.
+    pub(crate) fn has_booked(&self, directory: u64, bytes: u64) -> bool {
+        let mut state = self.state();
+        state.holder.may_queue(directory, Session::clock())
+            && state
+                .cache
+                .peek(directory)
+                .is_some_and(|it| state.behind.rooms.has(it.writing.quota, bytes))
+    }
+
     /// Returns the write lease that covers `file`. As long as the result stays the same, no other session can have
     /// acquired a lock on the file.
     pub(crate) fn writing(&self, session: &Session, file: &Handle) -> Option<Writing> {

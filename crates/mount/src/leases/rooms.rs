@@ -54,6 +54,11 @@ impl Rooms {
         }
     }
 
+    /// Returns whether at least `bytes` are booked under `quota`.
+    pub fn has(&self, quota: Option<u64>, bytes: u64) -> bool {
+        quota.is_none_or(|quota| self.left.get(&quota).is_some_and(|left| left.room.bytes >= bytes))
+    }
+
     /// Deducts `adds` from the booked space. Returns `None` if too little is left.
     pub fn take(&mut self, quota: Option<u64>, adds: Room) -> Option<()> {
         if let Some(quota) = quota {

@@ -65,8 +65,9 @@ pub(super) fn run_sync() -> i32 {
     }
     match mount.open_root().map(rustix::fs::fsync) {
         Ok(Ok(())) | Err(Errno::NOTCONN) => 0,
+        // A personal mount stops waiting for its servers, but keeps its writes.
+        Err(errno) | Ok(Err(errno @ Errno::HOSTDOWN)) => NOT_ASKED + errno.raw_os_error(),
         Ok(Err(errno)) => errno.raw_os_error(),
-        Err(errno) => NOT_ASKED + errno.raw_os_error(),
     }
 }
 

@@ -168,3 +168,10 @@ pub const WITH_SKIPPED_BLOCKS: u32 = 16;
 
 /// The state records the writer's checksum of each stored block, and inline content must match its checksum.
 pub const WITH_BLOCK_CHECKSUMS: u32 = 17;
+/// An entry records the user who gave it its name.
+pub const WITH_AUTHORS: u32 = 17;
+/// An empty version of a file does not thin out the content before it, and the history records that a mount has removed a
+/// directory.
+pub const WITH_UNDO_OF_STEPS: u32 = 17;
+/// An access key has a label, and the time of its last use.
+pub const WITH_KEY_LABELS: u32 = 17;

@@ -62,6 +62,7 @@ fn format_of_op(op: &Op) -> u32 {
             | UserChange::Revoke { .. }
             | UserChange::AddKey { .. }
             | UserChange::DeleteKey { .. } => WITH_USERS,
+            UserChange::LabelKey { .. } => WITH_KEY_LABELS,
         },
     }
 }
@@ -83,6 +84,7 @@ fn format_of_upkeep_op(op: &UpkeepOp) -> u32 {
         UpkeepOp::PlaceBlocks { .. } => WITH_PLACE_BLOCKS,
         UpkeepOp::ReviewWrites { .. } => WITH_QUOTA_RESERVATIONS,
         UpkeepOp::ExpireEarly { .. } => WITH_EARLY_EXPIRY,
+        UpkeepOp::NoteKeyUses { .. } => WITH_KEY_LABELS,
         UpkeepOp::ResealKey { .. } => WITH_RESEALED_KEYS,
         UpkeepOp::RecordDelivery { .. } => WITH_INLINE_CONTENT,
         UpkeepOp::SetDataServerZone { .. } => WITH_ZONES,

@@ -233,6 +233,13 @@ fn upkeep_op_to_proto(op: &UpkeepOp) -> pb::command::Op {
             limit: *limit,
             horizon: horizon.0,
         }),
+        UpkeepOp::NoteKeyUses { keys } => P::NoteKeyUses(pb::NoteKeyUses {
+            keys: keys
+                .iter()
+                .cloned()
+                .map(|(user, id)| pb::UsedKey { user, id })
+                .collect(),
+        }),
         UpkeepOp::ResealKey { user, id, sealed } => P::ResealKey(pb::ResealKey {
             user: user.clone(),
             id: id.clone(),
@@ -417,6 +424,9 @@ fn op_from_proto(op: pb::command::Op) -> Result<Op, DecodeError> {
         P::SealBlocks(pb::SealBlocks { checksums }) => Op::Upkeep(UpkeepOp::SealBlocks { checksums }),
         P::DisputeBlocks(pb::DisputeBlocks { blocks }) => Op::Upkeep(UpkeepOp::DisputeBlocks {
             blocks: blocks.into_iter().map(BlockId).collect(),
+        }),
+        P::NoteKeyUses(pb::NoteKeyUses { keys }) => Op::Upkeep(UpkeepOp::NoteKeyUses {
+            keys: keys.into_iter().map(|key| (key.user, key.id)).collect(),
         }),
         P::BeginEpoch(skip) => Op::Upkeep(UpkeepOp::BeginEpoch { skip }),
         P::RaiseFormat(format) => Op::Upkeep(UpkeepOp::RaiseFormat { format }),

@@ -62,6 +62,10 @@ pub fn user_op_to_proto(op: &UserOp) -> pb::UserChange {
             id: id.clone(),
             sealed: sealed.clone(),
         }),
+        UserChange::LabelKey { id, label } => P::LabelKey(pb::KeyLabel {
+            id: id.clone(),
+            label: label.clone(),
+        }),
         UserChange::DeleteKey { id } => P::DeleteKey(id.clone()),
     };
     pb::UserChange {
@@ -89,6 +93,10 @@ pub fn user_op_from_proto(change: pb::UserChange) -> Result<UserOp, DecodeError>
         Some(P::AddKey(pb::SealedKey { id, sealed })) => {
             minfs_proto::limits::check_key_id(&id).map_err(invalid)?;
             UserChange::AddKey { id, sealed }
+        }
+        Some(P::LabelKey(pb::KeyLabel { id, label })) => {
+            minfs_proto::limits::check_key_label(&label).map_err(invalid)?;
+            UserChange::LabelKey { id, label }
         }
         Some(P::DeleteKey(id)) => UserChange::DeleteKey { id },
         Some(P::Delete(false)) | None => return Err(invalid(format!("no change of user {user} is given"))),

@@ -20,6 +20,7 @@ use minfs_state::domain::state::{Entry, EntryKind, Stamp};
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::domain::tree::buckets::{Arrival, arrival};
 use minfs_state::domain::tree::object_lock::now;
+use minfs_state::domain::tree::quotas;
 use minfs_state::domain::tree::walk::{Dentry, LastLink, entry_before_rename};
 use minfs_state::encoding::{
     bucket_lock_to_proto, moment_from_proto, moment_to_proto, object_lock_to_proto, special_to_proto,
@@ -59,8 +60,10 @@ pub(super) async fn stat(
             by_name_or_inode(view, look.demand(), &target, request.inode, at, last_link)?;
         check_existed(since_ms, view, entry.inode, at)?;
         let visibility = look.access.visibility_of(view, &entry)?;
+        let mut bytes_left = None;
         if entry.is_directory() && visibility == Some(Visibility::Whole) {
             view.note_read(entry.inode, None)?;
+            bytes_left = quotas::bytes_left(view, entry.inode)?.filter(|_| at == Stamp::PRESENT);
         }
         let encryption_required = entry.is_directory() && view.counters()?.encryption_required;
         let has_writer = entry.origin.writer.is_some();
@@ -76,6 +79,7 @@ pub(super) async fn stat(
             renamed: arrival.renamed.0,
             is_being_written: is_being_written && (has_writer || node.md5.is_empty()),
             encryption_required,
+            bytes_left,
             ..node
         })
     };

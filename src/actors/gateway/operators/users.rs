@@ -87,6 +87,8 @@ fn user_to_proto(user: state::User) -> User {
     let keys = user.keys.iter().map(|key| KeyInfo {
         id: key.id.clone(),
         since_ms: key.since_ms,
+        label: key.label.clone(),
+        used_ms: key.used_ms,
     });
     User {
         grants: grants.collect(),
@@ -107,7 +109,10 @@ pub(super) async fn get_key(
     let users = backend.scanner.scan(call, |view| Ok(view.users()?)).await?;
     let unknown = || Refusal::not_found(format!("there is no key {}", request.id));
     let user = holder_of(users, &request.id).ok_or_else(unknown)?;
-    let secret = backend.secret_of(&user, &request.id)?.ok_or_else(unknown)?;
+    let (secret, key) = backend.secret_of(&user, &request.id)?.ok_or_else(unknown)?;
+    if !is_membership_key(&key.id) {
+        backend.neighbours.key_uses.note(&user, &key);
+    }
     Ok(GetKeyResponse { user, secret })
 }
 
@@ -134,8 +139,8 @@ mod tests {
             grants: [].into(),
             keys: vec![state::Key {
                 id: "id".to_owned(),
-                sealed: Vec::new(),
                 since_ms,
+                ..Default::default()
             }],
         };
         let users = vec![user("anna", 2), user("bob", 1), user("carl", 3)];

@@ -539,6 +539,7 @@ fn neighbours(
     leadership: watch::Receiver<LeadershipChanged>,
 ) -> GatewayNeighbours {
     GatewayNeighbours {
+        key_uses: Default::default(),
         leadership,
         members: watch::Sender::default().subscribe(),
         membership: MembershipClient::new(mpsc::channel(1).0),

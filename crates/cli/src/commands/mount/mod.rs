@@ -40,7 +40,7 @@ use crate::shared::paths::{REMOTE, cluster_path};
 ///
 /// The command runs until you unmount DIR (umount DIR, or fusermount3 -u DIR), or until it receives SIGTERM or SIGINT.
 /// It then sends its buffered writes to the servers, and exits. --timeout applies only while mounting; afterwards, file
-/// operations wait until the servers answer.
+/// operations wait until the servers answer, except in a personal mount.
 #[derive(Debug, clap::Args)]
 #[command(override_usage = "minfs mount [OPTIONS] [PATH] <DIR>")]
 pub(crate) struct Mount {
@@ -84,7 +84,9 @@ pub(crate) struct Mount {
     #[arg(long, value_name = "[HOST:]PORT")]
     monitoring_port: Option<String>,
     /// Mount options as in /etc/fstab, separated by commas: ro, noexec, suid, dev, sync, and the other options of this
-    /// command, written like allow_other or cache_size=1G. map_root shows root's files as owned by you, and
+    /// command, written like allow_other or cache_size=1G. personal shows every file as yours, keeps other accounts out,
+    /// and makes calls fail while the servers cannot be reached; personal=ACCOUNT does so for that account. With bg, a
+    /// personal mount also starts without the servers. idmap allows id-mapped bind mounts. map_root shows root's files as owned by you, and
     /// map_root=UID as owned by that user. own_past makes .past hide earlier directories that had the same path as the
     /// mounted one. for_kubelet makes a stat call from outside a container fail if it gets no answer within 5 s.
     /// remount,ro and remount,rw switch a running mount to read-only or read-write
@@ -249,7 +251,9 @@ impl From<minfs_mount::Error> for Failure {
         match error {
             minfs_mount::Error::Cluster(error) => Failure::Client(error),
             minfs_mount::Error::NoPath(_) => Failure::Client(Error::NotFound(error.to_string())),
-            minfs_mount::Error::Option(_) => Failure::Usage(error.to_string()),
+            minfs_mount::Error::Option(_) | minfs_mount::Error::Unusable(..) => {
+                Failure::Usage(error.to_string())
+            }
             error => Failure::Mount(error.to_string()),
         }
     }

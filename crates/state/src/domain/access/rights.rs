@@ -196,6 +196,14 @@ impl Access {
         }
     }
 
+    /// Returns the name of the calling user, unless that is the built-in administrator.
+    pub(crate) fn added_user(&self) -> Option<&str> {
+        match &self.0 {
+            Scope::Granted(granted) => Some(granted.user.name.as_str()).filter(|name| *name != ADMIN),
+            Scope::Everything | Scope::Rewrites => None,
+        }
+    }
+
     /// Returns whether the caller is the user `name`.
     pub fn is_by(&self, name: &str) -> bool {
         matches!(&self.0, Scope::Granted(granted) if granted.user.name == name)

@@ -74,7 +74,7 @@ pub(crate) fn change<T: Tables>(
         _ if takes_nothing(tables, op)? => Vec::new(),
         UserChange::Grant { path, .. } | UserChange::Revoke { path } => vec![path.as_str()],
         UserChange::Delete | UserChange::DeleteKey { .. } => user.grants.keys().map(String::as_str).collect(),
-        UserChange::Add { .. } | UserChange::AddKey { .. } => Vec::new(),
+        UserChange::Add { .. } | UserChange::AddKey { .. } | UserChange::LabelKey { .. } => Vec::new(),
     };
     if let Some(leased) = must_wait(tables, &at_stake)? {
         return Ok(Ok(leased));
@@ -118,6 +118,23 @@ pub(crate) fn reseal<T: Tables>(
     Ok(Ok(Outcome::Changed))
 }
 
+/// Records that these keys, each given by its user and its id, were used at `now_ms`.
+pub(crate) fn note_uses<T: Tables>(
+    tables: &mut T,
+    now_ms: i64,
+    keys: &[(String, String)],
+) -> Result<Applied, T::Error> {
+    for (name, id) in keys {
+        if let Some(mut user) = tables.user(name)?
+            && let Some(key) = user.keys.iter_mut().find(|key| key.id == *id)
+        {
+            key.used_ms = now_ms;
+            tables.put_user(&user)?;
+        }
+    }
+    Ok(Ok(Outcome::Changed))
+}
+
 /// Checks that the caller may make `change` to the user `name`. The administrator of a path may change grants there,
 /// and users with a certificate may manage their own keys. All other changes require the right to administer the root.
 fn check_rights(access: &Access, name: &str, change: &UserChange) -> Result<(), Refusal> {
@@ -125,11 +142,16 @@ fn check_rights(access: &Access, name: &str, change: &UserChange) -> Result<(), 
         UserChange::Grant { path, .. } | UserChange::Revoke { path } => {
             access.check_path(Right::Administer, path.as_str())
         }
-        UserChange::AddKey { .. } | UserChange::DeleteKey { .. } if access.is_in_person(name) => Ok(()),
+        UserChange::AddKey { .. } | UserChange::DeleteKey { .. } | UserChange::LabelKey { .. }
+            if access.is_in_person(name) =>
+        {
+            Ok(())
+        }
         UserChange::Add { .. }
         | UserChange::Delete
         | UserChange::AddKey { .. }
-        | UserChange::DeleteKey { .. } => access.check_path(Right::Administer, "/"),
+        | UserChange::DeleteKey { .. }
+        | UserChange::LabelKey { .. } => access.check_path(Right::Administer, "/"),
     }
 }
 
@@ -202,8 +224,13 @@ fn edit(user: &mut User, now_ms: i64, change: &UserChange, max_keys: usize) -> R
                 id: id.clone(),
                 sealed: sealed.clone(),
                 since_ms: now_ms,
+                ..Key::default()
             });
         }
+        UserChange::LabelKey { id, label } => match user.keys.iter_mut().find(|key| key.id == *id) {
+            Some(key) => key.label.clone_from(label),
+            None => return Err(Refusal::not_found(format!("{name} has no key {id}"))),
+        },
         UserChange::DeleteKey { id } => {
             let before = user.keys.len();
             user.keys.retain(|key| key.id != *id);
@@ -234,9 +261,10 @@ fn is_kept(user: &User, change: &UserChange) -> bool {
         UserChange::Delete => false,
         UserChange::Revoke { path } => !path.is_root(),
         UserChange::Grant { path, right } => !path.is_root() || *right == Right::Administer,
-        UserChange::Add { .. } | UserChange::AddKey { .. } | UserChange::DeleteKey { .. } => {
-            administers(user)
-        }
+        UserChange::Add { .. }
+        | UserChange::AddKey { .. }
+        | UserChange::DeleteKey { .. }
+        | UserChange::LabelKey { .. } => administers(user),
     }
 }
 

@@ -262,6 +262,7 @@ pub(super) fn perform_upkeep_op<T: Tables>(
         UpkeepOp::ReleaseGarbage { runs } => replicas::release_garbage(tables, runs),
         UpkeepOp::DiscardOrphans { orphans } => replicas::discard_orphans(tables, now, orphans),
         UpkeepOp::Reclaim { limit, horizon } => expiry::reclaim(tables, now, *limit, *horizon),
+        UpkeepOp::NoteKeyUses { keys } => users::note_uses(tables, now, keys),
         UpkeepOp::ResealKey { user, id, sealed } => users::reseal(tables, user, id, sealed),
         UpkeepOp::TidySessions { ended, through } => sessions::tidy(tables, now, ended, *through),
         UpkeepOp::RecallLeases { directories, need } => {

@@ -72,6 +72,11 @@ pub enum UpkeepOp {
         /// The checksums. Each list lies within one block run.
         checksums: Vec<BlockChecksums>,
     },
+    /// Records that access keys have just been used.
+    NoteKeyUses {
+        /// The user and the id of each key.
+        keys: Vec<(String, String)>,
+    },
     /// Marks written blocks without a checksum as [disputed](crate::domain::state::Seal::Disputed).
     DisputeBlocks {
         /// The blocks.
@@ -235,6 +240,7 @@ impl UpkeepOp {
             UpkeepOp::SealBlocks { checksums } => size_of_checksums(checksums),
             UpkeepOp::SetReplication { runs, .. } => 20 * runs.len(),
             UpkeepOp::TidySessions { ended, .. } => 10 * ended.len(),
+            UpkeepOp::NoteKeyUses { keys } => keys.iter().map(|(user, id)| user.len() + id.len()).sum(),
             UpkeepOp::ResealKey { user, id, sealed } => user.len() + id.len() + sealed.len(),
             UpkeepOp::DiscardOrphans { orphans } => {
                 orphans.iter().map(|orphan| 16 + 5 * orphan.holders.len()).sum()

@@ -46,6 +46,13 @@ pub enum UserChange {
         /// See [`Key::sealed`](crate::domain::state::Key::sealed).
         sealed: Vec<u8>,
     },
+    /// Sets the label of an access key.
+    LabelKey {
+        /// The key's public name.
+        id: String,
+        /// See [`Key::label`](crate::domain::state::Key::label).
+        label: String,
+    },
     /// Deletes an access key, which invalidates all tokens that were made with it.
     DeleteKey {
         /// The key's public name.
@@ -62,6 +69,7 @@ impl fmt::Debug for UserChange {
             UserChange::Grant { path, right } => write!(f, "Grant({right} at {path})"),
             UserChange::Revoke { path } => write!(f, "Revoke({path})"),
             UserChange::AddKey { id, .. } => write!(f, "AddKey({id})"),
+            UserChange::LabelKey { id, label } => write!(f, "LabelKey({id}, {label:?})"),
             UserChange::DeleteKey { id } => write!(f, "DeleteKey({id})"),
         }
     }
@@ -73,6 +81,7 @@ impl UserOp {
             UserChange::Add { groups, .. } => 5 * groups.len(),
             UserChange::Grant { path, .. } | UserChange::Revoke { path } => path.as_str().len(),
             UserChange::AddKey { id, sealed } => id.len() + sealed.len(),
+            UserChange::LabelKey { id, label } => id.len() + label.len(),
             UserChange::DeleteKey { id } => id.len(),
             UserChange::Delete => 0,
         };

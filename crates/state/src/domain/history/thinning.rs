@@ -39,7 +39,7 @@ use super::expiry::can_expire_early;
 use super::past::remove_past;
 use crate::domain::blocks::extents::stored_runs;
 use crate::domain::blocks::pieces::runs_of;
-use crate::domain::formats::{WITH_CLOCK_GUARDS, WITH_INTERIM_VERSIONS};
+use crate::domain::formats::{WITH_CLOCK_GUARDS, WITH_INTERIM_VERSIONS, WITH_UNDO_OF_STEPS};
 use crate::domain::state::{CLOCK_TOLERANCE_MS, Change, Entry, PastEntry, Stamp};
 use crate::domain::tables::{ExpiryKey, ReadTables, Tables};
 use crate::domain::tree::buckets::versioning_at;
@@ -54,6 +54,8 @@ pub(crate) fn unseen_before<T: ReadTables>(
 ) -> Result<Option<PastEntry>, T::Error> {
     let (entry, ended_by) = (&past.entry, past.ended_by);
     let is_interim = past.is_interim() && tables.counters()?.format >= WITH_INTERIM_VERSIONS;
+    // Many programs empty a file before they write it, so the content before that is the previous content.
+    let is_emptied = entry.size == 0 && tables.counters()?.format >= WITH_UNDO_OF_STEPS;
     let before = tables.past_before(directory, name, entry.first())?;
     let before = before.filter(|before| {
         let is_superseded = match (before.ended_by, ended_by) {
@@ -69,6 +71,7 @@ pub(crate) fn unseen_before<T: ReadTables>(
             && entry.is_file()
             && !(before.role.kept || before.role.by_restore || past.role.by_restore)
             && (before.is_interim() || !is_interim)
+            && (before.entry.size == 0 || !is_emptied)
     });
     Ok(match before {
         Some(before) if is_unseen(tables, now_ms, (directory, name), &before.entry, before.until)? => {

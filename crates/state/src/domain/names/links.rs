@@ -63,6 +63,7 @@ pub(crate) fn link<T: Tables>(
         origin: Origin::default(),
         ..found.entry.clone().without_open_writes()
     };
+    entry.attributes.author = context.author();
     let has_ended_acl = context.format >= WITH_RENAME_STAMPS
         && acl_applies_at(tables, &entry.attributes, place.directory, place.name.as_str())?;
     if has_ended_acl {

@@ -230,6 +230,7 @@ fn move_to<T: Tables>(
             }
         }
     }
+    entry.attributes.author = context.author();
     if entry.is_directory() {
         if context.format >= WITH_RENAME_STAMPS {
             drop_limited_acl(&mut entry.attributes);

@@ -235,6 +235,7 @@ fn put_copy<T: Tables>(
         },
     );
     copy.attributes.created = context.created();
+    copy.attributes.author = context.author();
     if copy.is_directory() {
         place_new_directory(tables, inode, directory, &name, context.time)?;
     }
@@ -501,9 +502,10 @@ fn put_back<T: Tables>(
         record,
         entry,
     }: Deleted,
-    attributes: Attributes,
+    mut attributes: Attributes,
     place: Dentry,
 ) -> Result<Result<(), Refusal>, T::Error> {
+    attributes.author = context.author();
     let inode = entry.inode;
     if (record.parent, &record.name) != (place.directory, &place.name) {
         allowed!(check_none_below(

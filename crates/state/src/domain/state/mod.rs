@@ -212,6 +212,9 @@ pub struct Attributes {
     pub atime: Option<Time>,
     /// The creation time, or `None` if the entry was created in a format that did not record it.
     pub created: Option<Time>,
+    /// The user who created the entry, or last renamed it. It is empty if that is not known. The authors of other
+    /// changes are in the history entries that those changes leave.
+    pub author: String,
     /// The type of a device, FIFO or socket, which is stored as an empty file. `None` for all other entries.
     pub special: Option<Special>,
     /// The policy and the ACL of a bucket. They are not stored as extended attributes, because those are copied with
@@ -235,6 +238,7 @@ impl Attributes {
             mtime_ns: 0,
             atime: None,
             created: None,
+            author: String::new(),
             special: None,
             access: Vec::new(),
         }

@@ -41,7 +41,7 @@ pub struct User {
 }
 
 /// A secret that a user shares with the cluster.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct Key {
     /// The public id of the key, which S3 calls the access key id.
     pub id: String,
@@ -49,6 +49,10 @@ pub struct Key {
     pub sealed: Vec<u8>,
     /// When the key was created, in Unix milliseconds by the leader's clock.
     pub since_ms: i64,
+    /// A text that tells people where the key is used. It may be empty.
+    pub label: String,
+    /// When a use of the key was last recorded, in Unix milliseconds, or 0.
+    pub used_ms: i64,
 }
 
 impl fmt::Debug for Key {

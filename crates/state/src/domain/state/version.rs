@@ -79,6 +79,8 @@ pub struct Role {
     /// Whether a restore replaced this entry. Such an entry is never thinned out and causes no thinning of its
     /// predecessor, so the restore can be repeated or undone.
     pub by_restore: bool,
+    /// Whether a mount removed this directory. A program must then have deleted its content first, entry by entry.
+    pub by_rmdir: bool,
 }
 
 impl Role {
@@ -89,6 +91,7 @@ impl Role {
         no_marker: true,
         null_marker: false,
         by_restore: false,
+        by_rmdir: false,
     };
 }
 

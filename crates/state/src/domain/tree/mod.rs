@@ -12,6 +12,6 @@
 pub mod buckets;
 pub(super) mod depth;
 pub mod object_lock;
-pub(super) mod quotas;
+pub mod quotas;
 pub(super) mod totals;
 pub mod walk;

@@ -4,7 +4,7 @@
 //! Invariants:
 //!
 //! - [`Directory::reserved`] is the sum of all reservations under that directory's quota. They come from open writes,
-//!   and from deleted files that are still open. Code that removes an open block run must call [`release`].
+//!   and from deleted files that are still open. Code that removes an open block run must call `release`.
 //! - [`Directory::quotas`] counts the quotas at and below a directory. Quotas from older formats are added to this
 //!   count gradually.
 
@@ -82,6 +82,18 @@ pub(crate) fn quotas_above<T: ReadTables>(
         }
     }
     Ok(found)
+}
+
+/// Returns how many more bytes the quotas of `directory` and its ancestors allow, or `None` if none limits the bytes. Open
+/// writes do not count, because they may be abandoned.
+///
+/// # Errors
+/// Fails if the tables cannot be read.
+pub fn bytes_left<T: ReadTables>(tables: &T, directory: InodeId) -> Result<Option<u64>, T::Error> {
+    let quotas = quotas_above(tables, directory)?.into_iter();
+    Ok(quotas
+        .filter_map(|(_, record)| Some(record.quota.bytes?.saturating_sub(used(&record).bytes)))
+        .min())
 }
 
 /// Checks that the quotas of `directory` and its ancestors allow `growth`. Skips the directories in `except`, which do

@@ -99,6 +99,8 @@ struct EntryRecord {
     access: Vec<u8>,
     #[prost(message, optional, tag = "30")]
     created: Option<TimeRecord>,
+    #[prost(string, tag = "31")]
+    author: String,
 }
 
 /// The fields of an [`EntryRecord`] that a [`FileSummary`] needs.
@@ -159,6 +161,9 @@ struct PastRecord {
     /// The stored value of `Role::by_restore`. Added in format 15.
     #[prost(bool, tag = "8")]
     by_restore: bool,
+    /// The stored value of `Role::by_rmdir`. Added in format 17.
+    #[prost(bool, tag = "9")]
+    by_rmdir: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -239,6 +244,7 @@ fn entry_to_record(entry: &Entry) -> EntryRecord {
         mtime_ns,
         atime,
         created,
+        author,
         special,
         access,
     } = &entry.attributes;
@@ -258,6 +264,7 @@ fn entry_to_record(entry: &Entry) -> EntryRecord {
         mtime_ns: *mtime_ns,
         atime: atime.map(TimeRecord::from),
         created: created.map(TimeRecord::from),
+        author: author.clone(),
         ctime: entry.origin.ctime.map(TimeRecord::from),
         special: special.into(),
         device,
@@ -338,6 +345,7 @@ fn entry_from_record(record: EntryRecord) -> Result<Entry, StorageError> {
             mtime_ns: record.mtime_ns,
             atime: record.atime.map(Time::from),
             created: record.created.map(Time::from),
+            author: record.author,
             special: decoded(
                 "directory entry",
                 special_from_proto(record.special, record.device),
@@ -433,6 +441,7 @@ pub fn encode_past(past: &PastEntry) -> Vec<u8> {
         no_marker: past.role.no_marker,
         null_marker: past.role.null_marker,
         by_restore: past.role.by_restore,
+        by_rmdir: past.role.by_rmdir,
     })
 }
 
@@ -459,6 +468,7 @@ pub fn decode_past(until: Stamp, bytes: &[u8]) -> Result<PastEntry, StorageError
             no_marker: record.no_marker,
             null_marker: record.null_marker,
             by_restore: record.by_restore,
+            by_rmdir: record.by_rmdir,
         },
     })
 }

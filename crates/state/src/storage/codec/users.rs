@@ -28,6 +28,10 @@ struct KeyRecord {
     sealed: Vec<u8>,
     #[prost(int64, tag = "3")]
     since_ms: i64,
+    #[prost(string, tag = "4")]
+    label: String,
+    #[prost(int64, tag = "5")]
+    used_ms: i64,
 }
 
 pub fn encode_user(user: &User) -> Vec<u8> {
@@ -42,6 +46,8 @@ pub fn encode_user(user: &User) -> Vec<u8> {
     let key = |key: &Key| KeyRecord {
         id: key.id.clone(),
         sealed: key.sealed.clone(),
+        label: key.label.clone(),
+        used_ms: key.used_ms,
         since_ms: key.since_ms,
     };
     encode(&UserRecord {
@@ -64,6 +70,8 @@ pub fn decode_user(name: &str, bytes: &[u8]) -> Result<User, StorageError> {
     let key = |key: KeyRecord| Key {
         id: key.id,
         sealed: key.sealed,
+        label: key.label,
+        used_ms: key.used_ms,
         since_ms: key.since_ms,
     };
     Ok(User {

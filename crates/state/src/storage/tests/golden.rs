@@ -491,6 +491,7 @@ fn the_encoding_of_users_does_not_change() {
             id: "K".to_owned(),
             sealed: b"s".to_vec(),
             since_ms: 150,
+            ..Default::default()
         }],
     };
     // 1 uid, 2 groups, packed, 3 grants { 1 path, 2 right }, 4 keys { 1 id, 2 sealed, 3 since_ms }

@@ -45,7 +45,7 @@ use crate::domain::access::rights::{Access, Demand};
 use crate::domain::blocks::pieces::{add_references, remove_references};
 use crate::domain::blocks::replicas::discard_open_writes;
 use crate::domain::command::{Refusal, Target};
-use crate::domain::formats::{WITH_CREATION_TIMES, WITH_VERSIONS};
+use crate::domain::formats::{WITH_AUTHORS, WITH_CREATION_TIMES, WITH_UNDO_OF_STEPS, WITH_VERSIONS};
 use crate::domain::state::{
     Attributes, Change, Directory, Entry, EntryKind, PastEntry, Right, Role, SessionId, Stamp, Time,
 };
@@ -106,11 +106,19 @@ impl<'c> ChangeContext<'c> {
         (self.format >= WITH_CREATION_TIMES).then_some(self.time)
     }
 
+    /// Returns the [`Attributes::author`] for the entries that this change creates or renames. The built-in administrator
+    /// is not recorded, so that a site with one user needs no space for authors.
+    pub(crate) fn author(self) -> String {
+        let user = self.access.added_user().filter(|_| self.format >= WITH_AUTHORS);
+        user.unwrap_or_default().to_owned()
+    }
+
     /// Returns the default attributes for an entry that this change creates. The attributes in the request are applied
     /// afterwards.
     pub(crate) fn new_attributes(self, kind: &EntryKind) -> Attributes {
         Attributes {
             created: self.created(),
+            author: self.author(),
             ..Attributes::new_for(kind).owned_by(self.access.owner())
         }
     }
@@ -137,12 +145,17 @@ pub(crate) fn retire<T: Tables>(
     entry: Entry,
     ended_by: Change,
 ) -> Result<(), T::Error> {
+    let is_rmdir = entry.is_directory() && ended_by == Change::Deleted && context.session.is_some();
+    let role = Role {
+        by_rmdir: is_rmdir && context.format >= WITH_UNDO_OF_STEPS,
+        ..Role::default()
+    };
     retire_as(
         tables,
         context.now_ms,
         directory,
         name,
-        context.past(entry, ended_by, Role::default()),
+        context.past(entry, ended_by, role),
     )
 }
 

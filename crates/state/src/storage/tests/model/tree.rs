@@ -104,6 +104,7 @@ impl Node {
     pub fn entry_beside(&self, real: &Entry) -> Entry {
         let mut entry = self.entry();
         entry.attributes.created = real.attributes.created;
+        entry.attributes.author.clone_from(&real.attributes.author);
         entry
     }
 

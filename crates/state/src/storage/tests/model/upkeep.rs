@@ -54,6 +54,7 @@ impl Model {
             UpkeepOp::ReviewWrites { .. }
             | UpkeepOp::ExpireEarly { .. }
             | UpkeepOp::ResealKey { .. }
+            | UpkeepOp::NoteKeyUses { .. }
             | UpkeepOp::SetReplication { .. }
             | UpkeepOp::SetErasure(_)
             | UpkeepOp::RequireEncryption(_)

@@ -1,0 +1,166 @@
+//! Keeps a personal mount from hanging while its servers cannot be reached, as when a laptop has left the office.
+//!
+//! The servers answer a renewal of the session twice a second, so their silence shows an outage. A request never fails
+//! only because it takes long.
+//!
+//! - After [`QUIET`], `stat` and `statfs` of the mount point get their last answers, and new changes are held back.
+//! - After [`AWAY`], every call that needs a server fails with `EHOSTDOWN`.
+//!
+//! Invariant: only the program's wait ends. Buffered writes and queued changes stay, and are sent when the servers return.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use fuser::FileAttr;
+use minfs_client::{Kind, Node, Session};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use crate::attributes::attr_of;
+use crate::errno::Result;
+use crate::fs::{Fs, locked};
+use crate::inodes::ROOT;
+use crate::space::Space;
+
+/// The mount option that lets a personal mount start without its servers.
+pub(crate) const BACKGROUND: &str = "bg";
+
+const QUIET: Duration = Duration::from_millis(1200);
+
+/// This outlasts the election of a leader, the restart of a server, and a change of the Wi-Fi network.
+const AWAY: Duration = Duration::from_secs(15);
+
+/// The time that a call gets even during an outage, because it may wait for the kernel, and not for a server.
+const GRACE: Duration = Duration::from_millis(100);
+
+/// When a personal mount last heard from its servers, and what they said about its root.
+pub(crate) struct Contact {
+    /// `None` until the servers have answered once. The clock stands still while a laptop sleeps.
+    heard: watch::Sender<Option<Instant>>,
+    pub(crate) root: Mutex<FileAttr>,
+    pub(crate) space: Mutex<Space>,
+}
+
+impl Contact {
+    pub(crate) fn new() -> Self {
+        let directory = Node {
+            kind: Kind::Directory.into(),
+            ..Node::default()
+        };
+        Contact {
+            heard: watch::Sender::default(),
+            root: Mutex::new(attr_of(ROOT, &directory)),
+            space: Mutex::default(),
+        }
+    }
+
+    fn silence(&self) -> Duration {
+        self.heard.borrow().map_or(Duration::MAX, |heard| heard.elapsed())
+    }
+
+    async fn until_silent_for(&self, limit: Duration) {
+        while let Some(left) = limit.checked_sub(self.silence()).filter(|left| !left.is_zero()) {
+            sleep(left).await;
+        }
+    }
+
+    /// Completes when a waiting call should fail.
+    pub(crate) async fn until_away(&self) {
+        sleep(GRACE).await;
+        self.until_silent_for(AWAY).await;
+    }
+
+    /// Waits until a request may begin. None may before the mount knows its root. A change also waits during an outage,
+    /// because once it is sent, it may take effect long after its call has failed.
+    pub(crate) async fn admit(&self, is_change: bool) {
+        let is_open = |heard: &Option<Instant>| heard.is_some_and(|at| !is_change || at.elapsed() < QUIET);
+        if !is_open(&self.heard.borrow()) {
+            // This cannot fail, because `self` has the sender.
+            let _ = self.heard.subscribe().wait_for(is_open).await;
+        }
+    }
+
+    /// Runs `work`. Returns `None` instead once the servers are silent.
+    pub(crate) async fn unless_quiet<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            () = self.until_silent_for(QUIET) => None,
+            done = work => Some(done),
+        }
+    }
+}
+
+impl Fs {
+    /// Records that the servers have answered.
+    pub(crate) fn note_contact(&self) {
+        if let Some(contact) = &self.contact {
+            contact.heard.send_replace(Some(Instant::now()));
+        }
+    }
+
+    /// Records each renewal of `session` as an answer of the servers. Never returns.
+    pub(crate) async fn note_renewals(&self, session: &Session) {
+        let mut renewals = session.renewals();
+        while self.contact.is_some() && renewals.changed().await.is_ok() {
+            self.note_contact();
+        }
+        std::future::pending().await
+    }
+
+    /// Asks the servers regularly, for a personal mount of the past, which has no session to renew. Never returns.
+    pub(crate) async fn keep_contact(&self) {
+        while self.contact.is_some() {
+            let answer = self.transfers.client().stat(&self.path).await;
+            if answer.err().is_none_or(|error| error.is_user_mistake()) {
+                self.note_contact();
+            }
+            sleep(QUIET / 3).await;
+        }
+        std::future::pending().await
+    }
+
+    /// Runs `work` for the inode `number`. For the root of a personal mount, keeps the result in `last`, and returns the
+    /// last result while the servers are silent.
+    pub(crate) async fn or_last<T: Copy>(
+        &self,
+        number: u64,
+        last: fn(&Contact) -> &Mutex<T>,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let Some(contact) = self.contact.as_ref().filter(|_| number == ROOT) else {
+            return work.await;
+        };
+        if let Some(fresh) = contact.unless_quiet(Box::pin(work)).await {
+            return fresh.inspect(|fresh| *locked(last(contact)) = *fresh);
+        }
+        Ok(*locked(last(contact)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_silence_ends_a_wait() {
+        let contact = Contact::new();
+        assert_eq!(contact.admit(false).now_or_never(), None);
+        let began = Instant::now();
+        let answers = async {
+            for _ in 0..=100 {
+                contact.heard.send_replace(Some(Instant::now()));
+                sleep(Duration::from_secs(1)).await;
+                assert_eq!(contact.admit(true).now_or_never(), Some(()));
+            }
+        };
+        tokio::join!(answers, contact.until_away());
+        assert_eq!(began.elapsed(), Duration::from_secs(100) + AWAY);
+        assert_eq!(
+            [false, true].map(|is_change| contact.admit(is_change).now_or_never()),
+            [Some(()), None]
+        );
+        assert_eq!(contact.unless_quiet(async { 1 }).await, None);
+    }
+}
