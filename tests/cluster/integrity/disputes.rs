@@ -2,13 +2,14 @@
 
 use md5::{Digest, Md5};
 use minfs_client::Operation;
+use minfs_client::view::check_files;
 use minfs_dataserver::testing::{metadata, peer, write};
 use minfs_proto::v1::{Block, Finalize};
 
 use super::doors::{DOORS, Door};
 use super::setup;
 use super::site::{Row, Site, until_sealed};
-use crate::support::blocks::{checked, content, read_block};
+use crate::support::blocks::{content, read_block};
 use crate::support::cluster::{EVENTUALLY, Setup, shared_turn};
 use crate::support::minfs::{done, got};
 use crate::support::mount::MountPoints;
@@ -98,9 +99,8 @@ async fn without_a_checksum_nobody_reads_until_an_operator_decides() {
     let (block, finalize) = store(&site, &[1]).await;
     site.client.change(Operation::Finalize(finalize)).await.unwrap();
     until("the block is disputed", EVENTUALLY, async || {
-        checked(&site.client)
-            .await
-            .filter(|counts| (counts.disputed_blocks, counts.missing) == (1, 1))
+        let counts = check_files(&site.client, "", 0).await.unwrap().counts;
+        ((counts.disputed_blocks, counts.missing) == (1, 1)).then_some(())
     })
     .await;
 
