@@ -29,7 +29,7 @@ def three_people_edit_undo_and_lose_a_laptop():
         written = time.time()
 
         with console(*run("minfs user key dora").split()) as page:
-            page.get_by_label("Filter by name").fill("OFFER.")
+            page.get_by_label("Filter by name").fill("OFF*.txt")
             page.get_by_label("Search subfolders").check()
             page.get_by_role("link", name="offer.txt", exact=True).click()
             assert "Created · anna" in page.locator(".versions").inner_text()
@@ -57,14 +57,18 @@ def three_people_edit_undo_and_lose_a_laptop():
         assert Path("previous").read_text() == "anna\n"
         anna(f"minfs restore {OFFER}")
         assert stored(OFFER) == "anna\n"
-        smb("carl", f"put spoilt {OFFER}")
+        anna("chmod 444 projects/offers/offer.txt")
+        smb("carl", f"put spoilt {OFFER.upper()}")
+        assert json.loads(run(f"minfs --json log {OFFER}"))["versions"][-1]["author"] == "carl"
         anna(f"minfs restore {OFFER}")
         assert stored(OFFER) == "anna\n"
 
         assert "smbpasswd" not in set_up_samba()
         run("minfs user delete carl")
         assert not smb_works("carl", f"get {OFFER} stolen")
+        add_user("carl")
         assert "smbpasswd -x carl" in set_up_samba() and smb_works("emil", f"get {OFFER} got")
+        assert not smb_works("carl", f"get {OFFER} stolen")
 
         keys = {key["label"]: key for key in json.loads(run("minfs --json user keys anna"))["keys"]}
         assert set(keys) == {"laptop", "Samba"} and keys["laptop"]["last_used"]
@@ -124,12 +128,16 @@ def undo_brings_back_the_previous_content():
             "cp ../spoilt new; mv $F old; mv new $F; rm old; chmod 600 $F",
             "mv $F old; touch $F; sync $F; cat ../spoilt >>$F",
             ": >$F; sync $F; cat ../spoilt >>$F",
+            # The pauses are those of a person who saves a document that stays open.
+            "echo zero >$F; /usr/bin/python3 -c \"import os, time; f = os.open('$F', 2)\nfor text in b'first', b'good ', b'spoilt': time.sleep(2); os.pwrite(f, text, 0); os.fsync(f)\"",
             "rsync -a ../spoilt $F",
             "rsync -a --inplace ../spoilt $F",
             "sed -i s/good/spoilt/ $F",
         ]
         undo_works_after(anna, saves)
         assert "content is unchanged" in anna("echo only | minfs -q put - /projects/only; chmod 600 projects/only; minfs restore /projects/only")
+        assert "former path" in anna("mv projects/only projects/renamed; minfs restore /projects/renamed", 3)
+        assert "--in-place" in anna("minfs restore /projects", 3)
 
 
 def a_laptop_leaves_and_returns():
@@ -141,6 +149,8 @@ def a_laptop_leaves_and_returns():
         anna.is_in_the_office(False)
         writer.stdin.write(b"\nwritten at home")
         writer.stdin.flush()
+        anna("timeout 5 df ~/projects")
+        assert len(run("minfs ls /projects").split()) == 31
         assert "Host is down" in anna("timeout 30 ls projects/.past", 2)
         listed = anna("timeout 3 ls -l ~; timeout 3 df ~/projects")
         assert "drwx------" in listed and "minfs:/projects" in listed and "ls:" not in listed, listed

@@ -7,6 +7,7 @@ import os
 import re
 import shutil
 import signal
+import signal
 import subprocess
 import sys
 from contextlib import contextmanager, suppress
@@ -114,6 +115,9 @@ def systemctl(verb, *names):
                 run(command)
             units[person] = start(f"samba-{person}", "env -i " + re.search("^ExecStart=(.*)", unit, re.M)[1])
             until("it is mounted", lambda person=person: os.path.ismount(f"/run/minfs-samba/{person}"))
+    if verb == "restart":
+        os.killpg(units["smbd"].pid, signal.SIGTERM)
+        units.pop("smbd").wait()
     if "smbd" in names and "smbd" not in units:
         units["smbd"] = start("smbd", "setsid smbd --foreground --no-process-group")
         until("Samba listens", lambda: ":445" in run("ss -ltn"))

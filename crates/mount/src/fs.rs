@@ -79,6 +79,8 @@ pub(crate) struct Fs {
     pub(crate) path: String,
     /// Whether `.past` hides other directories that once had the same path. See [`OWN_PAST`](crate::past::OWN_PAST).
     pub(crate) has_own_past: bool,
+    /// Whether the mount has the option `ignore_modes`.
+    pub(crate) ignores_modes: bool,
     pub(crate) kubelet_limit: Option<KubeletLimit>,
     /// Whether id-mapped bind mounts are allowed. The kernel then does not say who makes a request.
     pub(crate) allows_id_mapping: bool,
@@ -114,17 +116,16 @@ impl Fs {
             .min(Semaphore::MAX_PERMITS)
             / 8;
         let is_sync = options.has("sync") || options.has("dirsync");
+        // A mount loses its queue if it is cut off while somebody needs a leased directory, and laptops are often cut off.
+        let may_queue = options.write_leases && !is_sync && !owners.is_personal();
         let most = options
             .read_leases
-            .then_some(if options.write_leases && !is_sync {
-                Mode::Write
-            } else {
-                Mode::Read
-            });
+            .then_some(if may_queue { Mode::Write } else { Mode::Read });
         let notices = Arc::<Notices>::default();
         Self {
             transfers,
             path: options.path.clone(),
+            ignores_modes: options.has(crate::owners::IGNORE_MODES),
             has_own_past: options.has(crate::past::OWN_PAST),
             kubelet_limit: options.has(FOR_KUBELET).then(KubeletLimit::default),
             allows_id_mapping: options.has(ID_MAPPING) || options.has(FOR_KUBELET),

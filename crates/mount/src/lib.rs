@@ -123,6 +123,7 @@ pub struct Options {
     ///
     /// - `personal` shows every file as owned by the mounting user, keeps other users out, and makes calls fail with
     ///   `EHOSTDOWN` while the servers cannot be reached. With `bg`, such a mount also starts without the servers.
+    ///   With `ignore_modes`, it shows every file as readable and writable. It takes no write leases.
     /// - `idmap` allows id-mapped bind mounts. It needs `allow_other`.
     /// - `map_root` shows files that root owns as owned by the mounting user.
     /// - `own_past` keeps `.past` from showing a different directory that once had the same path.
@@ -188,11 +189,12 @@ pub fn mount(
         options.read_only |= !is_present;
         let owners = Owners::new(&options)?;
         options.allow_other |= owners.is_for_another();
-        if options.has(BACKGROUND) && !owners.is_personal() {
-            return Err(Error::Unusable(
-                BACKGROUND.to_owned(),
-                "it needs the option personal",
-            ));
+        if !owners.is_personal()
+            && let Some(option) = [BACKGROUND, owners::IGNORE_MODES]
+                .into_iter()
+                .find(|it| options.has(it))
+        {
+            return Err(Error::Unusable(option.to_owned(), "it needs the option personal"));
         }
         let config = mount_point::config(&options)?;
         let files = files.with_client(files.client().for_mount());

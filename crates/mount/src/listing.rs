@@ -86,7 +86,14 @@ impl Fs {
     pub(crate) async fn open_directory(self: &Arc<Self>, number: u64) -> u64 {
         let (window, synced) = (Arc::default(), self.losses().now().into());
         if number == ROOT {
-            self.store_closed().await;
+            // `df` opens the mount point, and must not wait for servers that are away.
+            match &self.contact {
+                Some(contact) => contact
+                    .unless_quiet(self.store_closed())
+                    .await
+                    .unwrap_or_default(),
+                None => self.store_closed().await,
+            }
         }
         self.listings.add(Listing { window, synced })
     }

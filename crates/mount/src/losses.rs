@@ -6,8 +6,8 @@
 //!
 //! Invariant: a loss stays pending on an inode until an `fsync` of that inode reports it. Every descriptor that was
 //! opened before that report gets the error from one `fsync`. An `fsync` clears the error only for the calling
-//! account, unless all the lost writes were that account's own. `write` and `close` also report a loss, but do not clear it, because shells ignore
-//! errors from `close`.
+//! account, unless all the lost writes were that account's own. `write` and `close` also report a loss, but do not
+//! clear it, because shells ignore errors from `close`.
 
 use std::collections::HashMap;
 
@@ -96,17 +96,29 @@ impl Losses {
     /// If a moved inode has lost writes that are still to be reported, records that loss for its new ancestors too.
     /// `new` returns the directories that were not its ancestors before.
     fn moved(&mut self, number: u64, new: impl FnOnce() -> Vec<u64>) {
-        if let Some(loss) = self
+        let Some(loss) = self
             .last
             .get(&number)
             .filter(|loss| loss.seen_by(loss.owner).is_none())
-        {
-            let new = new();
-            self.mark(&new, loss.errno, loss.owner);
-            self.unreported
-                .entry(number)
-                .and_modify(|above| above.extend(new));
+            .cloned()
+        else {
+            return;
+        };
+        let new = new();
+        for directory in &new {
+            // An account that has had this error does not get it again, unless the directory has another one for it.
+            let mut seen = loss.seen.clone();
+            seen.retain(|(uid, _)| {
+                self.last
+                    .get(directory)
+                    .is_none_or(|old| old.seen_by(*uid).is_some())
+            });
+            self.mark([directory], loss.errno, loss.owner);
+            self.last.entry(*directory).and_modify(|moved| moved.seen = seen);
         }
+        self.unreported
+            .entry(number)
+            .and_modify(|above| above.extend(new));
     }
 
     /// Returns the error if the file has lost writes after `time`, without clearing it. Used by `write` and `close`.
@@ -282,6 +294,18 @@ mod tests {
         assert_eq!(open_and_sync(&mut losses, FILE), LOST);
         losses.moved(FILE, || vec![OTHER]);
         assert_eq!(open_and_sync(&mut losses, OTHER), None);
+    }
+
+    #[test]
+    fn a_loss_of_several_accounts_moves_only_for_those_that_have_not_had_it() {
+        let mut losses = Losses::default();
+        losses.record(FILE, vec![ROOT], Errno::EDQUOT, None);
+        assert_eq!(open_and_sync(&mut losses, FILE), LOST);
+        losses.moved(FILE, || vec![OTHER]);
+        assert_eq!(
+            [OWNER, Some(7)].map(|uid| losses.sync(OTHER, uid, losses.now())),
+            [None, LOST]
+        );
     }
 
     #[test]

@@ -19,7 +19,7 @@ pub use self::children::run_child_if_called;
 pub use self::existing::{Existing, Stored};
 use self::watchdog::Abort;
 use crate::offline::BACKGROUND;
-use crate::owners::Owners;
+use crate::owners::{IGNORE_MODES, Owners};
 use crate::past::OWN_PAST;
 use crate::processes::{FOR_KUBELET, ID_MAPPING};
 use crate::{Error, Options};
@@ -59,6 +59,7 @@ pub(crate) fn config(options: &Options) -> Result<Config, Error> {
             | OWN_PAST
             | FOR_KUBELET
             | ID_MAPPING
+            | IGNORE_MODES
             | BACKGROUND => {
                 continue;
             }

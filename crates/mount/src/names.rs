@@ -88,6 +88,10 @@ impl Fs {
             Err(Errno::ENOENT | Errno::EACCES) if &*place.name == PAST && parent.tree.id == 0 => {
                 return self.lookup_past(&parent, place).await;
             }
+            // The listing leaves such a name out. Samba tries other letter cases only for a name that is missing.
+            Err(Errno::EACCES) if self.owners.is_personal() && self.fetch(&parent).await.is_ok() => {
+                return Err(Errno::ENOENT);
+            }
             node => node?,
         };
         self.found(&parent, place, &node, asked).await

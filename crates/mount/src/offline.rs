@@ -6,7 +6,7 @@
 //! - After [`QUIET`], `stat` and `statfs` of the mount point get their last answers, and new changes are held back.
 //! - After [`AWAY`], every call that needs a server fails with `EHOSTDOWN`.
 //!
-//! Invariant: only the program's wait ends. Buffered writes and queued changes stay, and are sent when the servers return.
+//! Invariant: only the program's wait ends. Buffered writes stay, and are sent when the servers return.
 
 use std::sync::Mutex;
 use std::time::Duration;

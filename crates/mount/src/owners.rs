@@ -7,7 +7,7 @@
 //!
 //! Root mounts the entries in `/etc/fstab`, so those name the account: `map_root=UID` or `personal=ACCOUNT`.
 
-use fuser::FileAttr;
+use fuser::{FileAttr, FileType};
 use minfs_client::AttributeChange;
 use nix::unistd::User;
 use rustix::process::{getegid, geteuid};
@@ -15,6 +15,9 @@ use rustix::process::{getegid, geteuid};
 use crate::fs::Fs;
 use crate::inodes::ROOT;
 use crate::{Error, Options};
+
+/// The option with which a personal mount shows every file as readable and writable. Samba's clients cannot run `chmod`.
+pub(crate) const IGNORE_MODES: &str = "ignore_modes";
 
 /// Which files are shown with another uid and gid than the stored ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,8 +104,12 @@ impl Fs {
             Owners::Personal(uid, gid) => {
                 let perm = if self.number_of(attr.ino.0) == ROOT {
                     0o700
-                } else {
+                } else if !self.ignores_modes {
                     attr.perm
+                } else if attr.kind == FileType::Directory {
+                    attr.perm | 0o700
+                } else {
+                    attr.perm | 0o600
                 };
                 FileAttr {
                     uid,

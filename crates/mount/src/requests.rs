@@ -41,7 +41,7 @@ const CHANGES: [&str; 13] = [
 ];
 
 /// The requests that the root of a personal mount answers without servers, so that `ls -l` and `df` do not wait.
-const ABOUT_MOUNT_POINT: [&str; 4] = ["getattr", "statfs", "getxattr", "listxattr"];
+const ABOUT_MOUNT_POINT: [&str; 5] = ["getattr", "statfs", "opendir", "getxattr", "listxattr"];
 
 /// Records whether the process that made a request has received a signal.
 #[derive(Default)]

@@ -35,7 +35,7 @@ Serve
   server       everything in one process  s3           the S3 gateway
   mount        mount as a file system     console      the web console
   init-cluster set up a secured cluster   public       S3 without a key
-  samba        a drive for Windows and Mac
+  samba        drives for Windows and Mac connect      use an invitation
 Operate
   cluster      show all servers           node         add, drain or remove one
   fsck         check the files            replicas     show or set replication
@@ -49,8 +49,7 @@ Control access
 Automate, and type less
   apply        users, buckets from a file watch        print changes as they come
   profile      save options by name       shell        run commands in turn
-  connect      use an invitation          completions  for bash, zsh and fish
-  help         help for a command
+  completions  for bash, zsh and fish     help         help for a command
 
 Options:
 {options}{after-help}";

@@ -52,12 +52,13 @@ fn events(versions: &[Version]) -> Vec<Event> {
             kind,
         };
         if node.version != ended {
-            // After a gap of thinned-out versions, the author of the name need not have written this version.
-            let is_continued = versions[..number]
-                .last()
-                .is_some_and(|it| matches!(it.ended_by(), Change::Replaced | Change::Modified));
-            let author = if is_continued { "" } else { &version.author };
-            events.push(event(node.version, "new", author, node.size, node.kind()));
+            events.push(event(
+                node.version,
+                "new",
+                &version.author,
+                node.size,
+                node.kind(),
+            ));
         }
         ended = version.until;
         if ended != 0 {

@@ -1,10 +1,11 @@
 //! `minfs restore`: restores a deleted entry, or an earlier state of a path, from the history.
 
+use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
 use minfs_client::tree::{Action, Mode, Plan, Step, Summary, is_folder, undo};
-use minfs_client::{Client, Error, Moment};
+use minfs_client::{Client, Error, Kind, Moment};
 use minfs_s3::exposure::{Exposure, has_other_access};
 use serde_json::json;
 
@@ -53,6 +54,21 @@ pub(crate) struct Restore {
     pub(crate) path: String,
 }
 
+/// Adds the likely next step to the `error` of an undo at `path`.
+async fn with_advice(client: &Client, path: &str, mut error: Error) -> Error {
+    if let Error::NotFound(why) | Error::Denied(why) = &mut error {
+        why.push_str(match client.find(path).await {
+            Ok(Some(_)) if !why.starts_with("nothing was deleted") => "",
+            Ok(Some(node)) if node.kind() == Kind::Directory => ". To bring back what this directory contained, add --in-place and a time, such as --at 10m",
+            Ok(Some(node)) if node.kind() == Kind::Symlink => ". This is a symbolic link: restore the file that it points to",
+            Ok(Some(_)) => ", and the history has no other content under this name. If the file was renamed, restore its former path with --at",
+            _ if Path::new(path).exists() => ". This is a path on your machine: give the path in MinFS, as `minfs ls /` shows it",
+            _ => "",
+        });
+    }
+    error
+}
+
 impl Restore {
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let typed = self.to.as_ref().unwrap_or(&self.path);
@@ -60,7 +76,10 @@ impl Restore {
         let (then, is_done, has_same_content) = if self.at.is_given() {
             (self.at.client(client).await?, false, false)
         } else {
-            let undone = undo(client, &from, Some(&to), !self.no_verify).await?;
+            let undone = match undo(client, &from, Some(&to), !self.no_verify).await {
+                Ok(undone) => undone,
+                Err(error) => return Err(with_advice(client, &from, error).await.into()),
+            };
             (client.at(undone.at), undone.is_complete, undone.has_same_content)
         };
         let (mut exposure, mut changes) = (Exposure::default(), Vec::new());
@@ -159,6 +178,10 @@ impl Restore {
             (true, _) => out.result(
                 &document,
                 printable(&format!("{typed}: {counts}; nothing was changed")),
+            ),
+            (false, true) if has_same_content => out.done(
+                &document,
+                printable(&format!("{typed}: only its attributes are as they were at {at}")),
             ),
             (false, true) => out.done(&document, printable(&format!("{typed}: as it was at {at}"))),
             (false, false) => out.done(

@@ -178,20 +178,26 @@ fn events(place: &PageLocation, shown_node: &Node, versions: &[Version]) -> Vec<
             .as_ref()
             .filter(|(before, _)| before.until <= node.version && !is_gone(before));
         let is_file = node.kind() == Kind::File;
+        let has_same_content = |before: &Version| {
+            before
+                .node
+                .as_ref()
+                .is_some_and(|it| (it.size, it.mtime_ms) == (node.size, node.mtime_ms))
+        };
+        let (what, who) = match ended.map(|(before, _)| (before, before.ended_by())) {
+            None => ("Created", version.author.as_str()),
+            Some((before, Change::Modified)) if before.until == began => {
+                ("Attributes changed", before.caller.as_str())
+            }
+            Some((before, _)) if before.until == began => ("Changed", before.caller.as_str()),
+            // The versions in between are thinned out, so only the writer of the content is known.
+            Some((before, Change::Modified)) if has_same_content(before) => ("Attributes changed", ""),
+            Some(_) => ("Changed", version.author.as_str()),
+        };
         events.push(Event {
             time: Time::of_change(node.version),
-            what: match ended.map(|(before, _)| before.ended_by()) {
-                None => "Created",
-                Some(Change::Modified) => "Attributes changed",
-                Some(_) => "Changed",
-            },
-            // Name the author only if the two versions are adjacent. Other versions between them may have been thinned
-            // out of the history.
-            who: match ended {
-                Some((before, _)) if before.until == began => shown(&before.caller).into_owned(),
-                Some(_) => String::new(),
-                None => shown(&version.author).into_owned(),
-            },
+            what,
+            who: shown(who).into_owned(),
             size: if is_file { size(node.size) } else { String::new() },
             diff: before
                 .as_ref()

@@ -53,6 +53,14 @@ struct Row {
     public: String,
 }
 
+/// Returns whether `name` contains `pattern`, in which `*` stands for any text.
+fn contains_pattern(name: &str, pattern: &str) -> bool {
+    pattern
+        .split('*')
+        .try_fold(name, |rest, part| Some(rest.split_once(part)?.1))
+        .is_some()
+}
+
 impl Row {
     /// Builds the row for an entry of `folder`, which is the page's folder `top` or lies below it.
     fn found(top: &PageLocation, folder: &PageLocation, pair: &Pair, lookup: &Lookup<'_>) -> Row {
@@ -180,7 +188,7 @@ async fn folder(visit: &Visit, place: &PageLocation, pair: &Pair) -> Result<Resp
     let wanted = folded(filter);
     let matches = |pair: &Pair| {
         let is_unchanged = pair.since() == Since::Same && !is_folder(pair.node());
-        folded(&pair.node().name).contains(&wanted) && !(only_changes && is_unchanged)
+        contains_pattern(&folded(&pair.node().name), &wanted) && !(only_changes && is_unchanged)
     };
     let mut left_out = String::new();
     let (rows, next) = if in_subfolders || order != Order::Name {

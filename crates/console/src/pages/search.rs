@@ -131,7 +131,9 @@ impl Search<'_> {
         {
             let mut listing = listing(client, &folder, sides, "", BATCH);
             while !found.is_cut {
-                match listing.next(Some(deadline)).await {
+                // A folder can make its readers wait for a mount that is cut off.
+                let next = tokio::time::timeout_at(deadline.into(), listing.next(Some(deadline))).await;
+                match next.unwrap_or(Ok(Next::Late(String::new()))) {
                     Ok(Next::Pair(pair)) if found.read < MAX_ENTRIES => {
                         let sides = folder_sides(&pair);
                         if self.in_subfolders && sides.contains(&true) {

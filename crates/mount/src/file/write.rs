@@ -54,6 +54,9 @@ const MAX_DELAY: Duration = Duration::from_millis(600);
 /// How long to wait for the second part of an append that the kernel has split into two requests.
 const REST_WITHIN: Duration = Duration::from_millis(500);
 
+/// A program that keeps its document open pauses at least this long between two saves.
+const BETWEEN_SAVES: Duration = Duration::from_secs(1);
+
 /// Where in the file the data of a write belongs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Placement {
@@ -76,7 +79,9 @@ pub(super) struct Pending {
     pub(super) amends: bool,
     /// Whether a program called `fsync` after the last commit. The history then treats the next commit as a separate
     /// save of the file.
-    pub(super) is_synced: bool,
+    is_synced: bool,
+    /// When the file last got content, or was synced after that. `None` after it was emptied.
+    written: Option<Instant>,
     /// How many times buffered writes of this file have been lost.
     failures: u64,
 }
@@ -106,6 +111,19 @@ pub(crate) struct Admitted {
 impl Pending {
     pub(super) fn is_empty(&self) -> bool {
         self.sealed.is_empty() && self.collecting.is_none()
+    }
+
+    pub(super) fn note_synced(&mut self) {
+        self.is_synced = true;
+        self.written = self.written.map(|_| Instant::now());
+    }
+
+    /// Returns whether `patch` begins another save of a file that has stayed open. A pause alone does not show that,
+    /// because a slow copy has pauses, too.
+    fn begins_save(&self, patch: &Patch) -> bool {
+        let is_at_start = !patch.appends && patch.content.first().is_some_and(|(offset, _)| *offset == 0);
+        let starts_over = is_at_start || patch.write.truncate == Some(0);
+        (self.is_synced || starts_over) && self.written.is_some_and(|at| at.elapsed() >= BETWEEN_SAVES)
     }
 
     /// Returns whether a commit at this moment could separate the two parts of a split append.
@@ -174,7 +192,16 @@ impl Pending {
 }
 
 impl State {
-    fn address_patch(&mut self, patch: &mut Patch) {
+    fn address_patch(&mut self, fs: &Fs, patch: &mut Patch) {
+        // Other mounts also serve databases and logs, whose commits would fill a bucket with versions.
+        if fs.owners.is_personal() && self.pending.begins_save(patch) {
+            self.pending.amends = false;
+        }
+        if patch.write.truncate == Some(0) {
+            self.pending.written = None;
+        } else if !patch.content.is_empty() || self.pending.written.is_some() {
+            self.pending.written = Some(Instant::now());
+        }
         patch.write.file = Some(self.address.handle());
         patch.write.amends = std::mem::replace(&mut self.pending.amends, true);
         patch.write.is_same_save = !std::mem::take(&mut self.pending.is_synced);
@@ -192,7 +219,7 @@ impl State {
         let (file, mut data) = (self.address.handle(), Bytes::new());
         let node = fs.leases.queue_content(session, &file, bytes, || {
             let mut patch = patch(self)?;
-            self.address_patch(&mut patch);
+            self.address_patch(fs, &mut patch);
             data = patch.content.first().cloned().unwrap_or_default().1;
             Some((fs.transfers.clone(), patch))
         })?;
@@ -425,7 +452,7 @@ impl File {
         mut patch: Patch,
         room: Option<OwnedSemaphorePermit>,
     ) -> Done {
-        state.address_patch(&mut patch);
+        state.address_patch(fs, &mut patch);
         let patch = Arc::new(patch);
         let before = state.pending.sealed.back().map(|(_, done)| done.clone());
         let failures = room.as_ref().map(|_| state.pending.failures);

@@ -168,7 +168,7 @@ pub const WITH_SKIPPED_BLOCKS: u32 = 16;
 
 /// The state records the writer's checksum of each stored block, and inline content must match its checksum.
 pub const WITH_BLOCK_CHECKSUMS: u32 = 17;
-/// An entry records the user who gave it its name.
+/// An entry records the user who last created, wrote or renamed it.
 pub const WITH_AUTHORS: u32 = 17;
 /// An empty version of a file does not thin out the content before it, and the history records that a mount has removed a
 /// directory.

@@ -8,7 +8,7 @@ use minfs_proto::v1;
 use minfs_state::domain::command::Refusal;
 use minfs_state::domain::history::held_space::snapshots_holding_space;
 use minfs_state::domain::history::past::last_that_stood;
-use minfs_state::domain::state::{Change, Entry, PastEntry, Stamp};
+use minfs_state::domain::state::{Change, PastEntry, Stamp};
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::domain::tree::walk::{Dentry, LastLink, place_of};
 use minfs_state::encoding::target_from_proto;
@@ -137,7 +137,7 @@ fn versions(
     }
     if let Some(present) = view.entry(place.directory, &place.name)? {
         versions.push(v1::Version {
-            author: author(view, &present)?,
+            author: present.attributes.author.clone(),
             node: Some(node(view, place.name.clone(), present, Stamp::PRESENT)?),
             ..v1::Version::default()
         });
@@ -176,22 +176,12 @@ fn deleted(
     Ok((v1::HistoryPage { versions }, found.map(|(name, _)| name)))
 }
 
-/// Returns the author of `entry`, unless earlier versions may have expired. The oldest version that is left looks like the
-/// creation of the file, although somebody else may have written it.
-fn author(view: &StateView<'_>, entry: &Entry) -> Result<String, StorageError> {
-    let counters = view.counters()?;
-    if entry.first() <= counters.horizon.max(counters.latest_horizon) {
-        return Ok(String::new());
-    }
-    Ok(entry.attributes.author.clone())
-}
-
 fn version(view: &StateView<'_>, name: String, past: PastEntry) -> Result<v1::Version, ScanError> {
     let until = past.until;
     Ok(v1::Version {
         is_interim: past.is_interim(),
         by_rmdir: past.role.by_rmdir,
-        author: author(view, &past.entry)?,
+        author: past.entry.attributes.author.clone(),
         deleted_files: deleted_files(view, &past)?,
         node: Some(node(view, name, past.entry, until.before())?),
         until: until.0,

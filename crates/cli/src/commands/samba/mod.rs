@@ -79,8 +79,10 @@ impl Samba {
             .configured()?
             .into_iter()
             .partition(|name| self.has_valid_token(name, &users));
-        let added = &wanted - &served;
-        served.extend(wanted);
+        // The running mount of an ended user would pick up a new token, and serve whoever knows the old password.
+        let postponed = &wanted & &ended;
+        let added = &(&wanted - &served) - &ended;
+        served.extend(added.clone());
         if served.is_empty() && ended.is_empty() {
             let why = "no user can have a drive: run `minfs user add` and `minfs user grant` first";
             return Err(Error::FailedPrecondition(why.to_owned()).into());
@@ -90,14 +92,16 @@ impl Samba {
             self.write_profile(client, settings, name, added.contains(name))
                 .await?;
         }
-        for name in &ended - &served {
-            let file = self.local(profile_of(&name));
+        for name in &ended {
+            let file = self.local(profile_of(name));
             let removed = fs::remove_file(&file).and_then(|()| fs::remove_dir_all(secrets_of(&file)));
             removed.map_err(|error| local_failure(&file, error))?;
         }
-        let commands = next_commands(&served, &added, &ended);
-        let document =
-            json!({"users": served, "added": added, "removed": &ended - &served, "commands": commands});
+        let mut commands = next_commands(&served, &added, &ended);
+        if !postponed.is_empty() {
+            commands.push(format!("minfs samba {}", Vec::from_iter(postponed).join(" ")));
+        }
+        let document = json!({"users": served, "added": added, "removed": ended, "commands": commands});
         let names = Vec::from_iter(served).join(", ");
         out.result(
             &document,
@@ -268,7 +272,13 @@ fn next_commands(
         "systemctl daemon-reload".to_owned(),
     ]);
     commands.extend((!served.is_empty()).then(|| format!("systemctl enable --now{}", units(served))));
-    commands.push("systemctl reload-or-restart smbd".to_owned());
+    // Only a restart ends the connections of a deleted user, and releases her open documents.
+    let verb = if ended.is_empty() {
+        "reload-or-restart"
+    } else {
+        "restart"
+    };
+    commands.push(format!("systemctl {verb} smbd"));
     commands.extend(added.iter().map(|name| format!("smbpasswd -a {name}")));
     commands
 }

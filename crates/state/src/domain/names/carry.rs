@@ -63,11 +63,15 @@ pub(crate) fn carry(context: ChangeContext<'_>, attributes: &mut Attributes, ope
         }
     };
     remove(attributes, fields, extended);
+    let is_write = matches!(operation, Operation::Overwrite | Operation::Edit);
+    if is_write {
+        attributes.author = context.author();
+    }
     // Sessions are exempt, because a mount knows which local account writes, and asks explicitly for setuid to be
     // cleared.
     let is_unprivileged =
         context.session.is_none() && context.access.owner().is_some_and(|(uid, _)| uid != 0);
-    if is_unprivileged && matches!(operation, Operation::Overwrite | Operation::Edit) {
+    if is_unprivileged && is_write {
         attributes.mode = without_setuid(attributes.mode);
     }
 }

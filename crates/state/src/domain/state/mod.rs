@@ -212,7 +212,7 @@ pub struct Attributes {
     pub atime: Option<Time>,
     /// The creation time, or `None` if the entry was created in a format that did not record it.
     pub created: Option<Time>,
-    /// The user who created the entry, or last renamed it. It is empty if that is not known. The authors of other
+    /// The user who last created, wrote or renamed the entry. It is empty if that is not known. The authors of other
     /// changes are in the history entries that those changes leave.
     pub author: String,
     /// The type of a device, FIFO or socket, which is stored as an empty file. `None` for all other entries.

@@ -106,8 +106,8 @@ impl<'c> ChangeContext<'c> {
         (self.format >= WITH_CREATION_TIMES).then_some(self.time)
     }
 
-    /// Returns the [`Attributes::author`] for the entries that this change creates or renames. The built-in administrator
-    /// is not recorded, so that a site with one user needs no space for authors.
+    /// Returns the [`Attributes::author`] for the entries that this change creates, writes or renames. The built-in
+    /// administrator is not recorded, so that a site with one user needs no space for authors.
     pub(crate) fn author(self) -> String {
         let user = self.access.added_user().filter(|_| self.format >= WITH_AUTHORS);
         user.unwrap_or_default().to_owned()
