@@ -170,6 +170,19 @@ async fn each_data_directory_has_its_own_id_and_a_copy_is_refused() {
     }
     data.alive(&client, 3).await;
 
+    // A copy that has not seen its own registration counts as outdated, and would wait for the heartbeat timeout.
+    let leader = cluster.leader().await;
+    let registered = cluster.answers(leader).await.applied_index;
+    until(
+        "the directory has seen its registration",
+        EVENTUALLY,
+        async || {
+            let served = fs::read_to_string(data.data_dir(0).join("served")).ok()?;
+            (served.split(' ').nth(2)?.parse().ok() >= registered).then_some(())
+        },
+    )
+    .await;
+
     fs::create_dir(data.data_dir(3)).unwrap();
     for entry in fs::read_dir(data.data_dir(0)).unwrap() {
         let from = entry.unwrap().path();
@@ -189,7 +202,6 @@ async fn each_data_directory_has_its_own_id_and_a_copy_is_refused() {
         (shown.contains("CONFLICT") && shown.contains(&conflict)).then_some(())
     })
     .await;
-    let leader = cluster.leader().await;
     assert!(cluster.log(leader).contains(&conflict));
     let known = client.cluster_info().await.unwrap().data_server;
     let known: BTreeSet<_> = known.iter().map(host_port).collect();

@@ -253,9 +253,8 @@ async fn deep_has_a_replica_replaced_that_a_checksum_or_the_operator_shows_wrong
         exit == 10 && said.contains("/disputed: damaged: the replicas of block") && said.contains("--trust"),
         "{said}"
     );
-    for addr in (0..3).map(|n| data.addr(n)) {
-        assert!(replica(&addr, disputed).await == Some(content(seed_at(&addr), SIZE)));
-    }
+    // The DataServers refuse to serve the block as soon as the leader has marked it as disputed.
+    assert_eq!(data.replicas()[&disputed], [0, 1, 2]);
     let (exit, said) = fsck(&cluster, &["--deep", "--trust", "ds-2", "/disputed"]);
     assert_ne!(exit, 10, "{said}");
     for n in 0..3 {
