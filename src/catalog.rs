@@ -123,7 +123,7 @@ impl Catalog for Files {
 
     fn files_with(&self, blocks: &[u64], visit: &mut dyn FnMut(&str, u64)) -> Result<()> {
         let view = &self.0.view().map_err(of_scratch)?;
-        let visited = each_file(view, &mut |file, name| {
+        let visited = each_file(view, false, &mut |file, name| {
             let mut found = Vec::from_iter(extents(view, file)?.into_iter().map(|extent| extent.block));
             found.retain(|block| blocks.binary_search(block).is_ok());
             if !found.is_empty() {
@@ -145,12 +145,15 @@ type Stored<T> = std::result::Result<T, StorageError>;
 /// A function that gets a file, and a function that returns the file's display name.
 type Visit<'v> = &'v mut dyn FnMut(&Entry, &dyn Fn() -> Stored<String>) -> Stored<()>;
 
-/// Visits the current files, and those in snapshots and object versions.
-fn each_file(view: &StateView<'_>, visit: Visit<'_>) -> Stored<()> {
+/// Visits the current files, and those in snapshots and object versions. `with_history` adds all earlier versions.
+fn each_file(view: &StateView<'_>, with_history: bool, visit: Visit<'_>) -> Stored<()> {
     view.for_each_file(InodeId::ROOT, &CleanPath::root(), &mut |path, file| {
         visit(file, &|| Ok(path.to_string())).map(|()| true)
     })?;
     let mut walk = Walk::new(view, Position::before(InodeId::ROOT))?;
+    if with_history {
+        walk = walk.with_history();
+    }
     while walk.position().is_some() {
         if let Some(file) = walk.step()? {
             visit(&file.entry, &|| label(view, &file))?;
@@ -178,7 +181,8 @@ fn wrong_blocks(view: &StateView<'_>, stored: &dyn Fn(u64) -> Option<u32>) -> St
             next = BlockId(block.0 + 1);
         }
     }
-    each_file(view, &mut |file, _| {
+    // An edited file has no checksum, but an earlier version with the same blocks may have one.
+    each_file(view, true, &mut |file, _| {
         let blocks = blocks_unless_they_match(view, file, stored)?;
         if !blocks.iter().any(|block| wrong.contains(block)) {
             let mut suspects = Vec::new();

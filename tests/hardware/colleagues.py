@@ -67,6 +67,7 @@ def three_people_edit_undo_and_lose_a_laptop():
         run("minfs user delete carl")
         assert not smb_works("carl", f"get {OFFER} stolen")
         add_user("carl")
+        run("minfs samba")
         assert "smbpasswd -x carl" in set_up_samba() and smb_works("emil", f"get {OFFER} got")
         assert not smb_works("carl", f"get {OFFER} stolen")
 
@@ -130,6 +131,7 @@ def undo_brings_back_the_previous_content():
             ": >$F; sync $F; cat ../spoilt >>$F",
             # The pauses are those of a person who saves a document that stays open.
             "echo zero >$F; /usr/bin/python3 -c \"import os, time; f = os.open('$F', 2)\nfor text in b'first', b'good ', b'spoilt': time.sleep(2); os.pwrite(f, text, 0); os.fsync(f)\"",
+            "(echo spoilt; sleep 2; echo more) | dd of=$F bs=7 oflag=sync",
             "rsync -a ../spoilt $F",
             "rsync -a --inplace ../spoilt $F",
             "sed -i s/good/spoilt/ $F",
@@ -143,7 +145,8 @@ def undo_brings_back_the_previous_content():
 def a_laptop_leaves_and_returns():
     with office():
         anna = Laptop("anna")
-        script = "for n in $(seq 30); do echo $n >projects/$n; done; exec 3>projects/open; echo begun; read; exec cat >&3"
+        script = "for n in $(seq 30); do echo $n >projects/$n; done; exec 3>projects/open 4>projects/2; echo begun; read; "
+        script += "exec /usr/bin/python3 -c 'import os; text = os.read(0, 99); os.write(3, text); os.write(4, text); os.read(0, 1)'"
         writer = subprocess.Popen(anna.words(script), stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         writer.stdout.readline()
         anna.is_in_the_office(False)
@@ -151,6 +154,7 @@ def a_laptop_leaves_and_returns():
         writer.stdin.flush()
         anna("timeout 5 df ~/projects")
         assert len(run("minfs ls /projects").split()) == 31
+        run("minfs put - /projects/2", input=b"a colleague's newer save")
         assert "Host is down" in anna("timeout 30 ls projects/.past", 2)
         listed = anna("timeout 3 ls -l ~; timeout 3 df ~/projects")
         assert "drwx------" in listed and "minfs:/projects" in listed and "ls:" not in listed, listed
@@ -165,6 +169,7 @@ def a_laptop_leaves_and_returns():
         writer.communicate()
         until("the other mount serves", lambda: works(anna.words("ls /mnt/minfs")))
         assert anna("cd /mnt/minfs/projects; cat 1 30 open") == "1\n30\nwritten at home"
+        assert stored("/projects/2") == "a colleague's newer save"
 
 
 def the_ca_bundle_outlasts_a_public_certificate():

@@ -328,3 +328,33 @@ fn read_extent(store: &BlockStore, extent: &Extent, mut into: &mut [u8]) -> Opti
     }
     into.is_empty().then_some(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_local_extent_must_match_its_writers_checksum() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = BlockStore::open_with(dir.path(), Some(0), 0, Some(1 << 20)).unwrap();
+        store
+            .put_unchecked(vec![(BlockId(1), vec![bytes::Bytes::from_static(b"block")])])
+            .await
+            .remove(0)
+            .unwrap();
+        let is_read = |written: &[u8; 5]| {
+            let stored = minfs_proto::v1::Block {
+                id: 1,
+                crc32c: Some(crc32c::crc32c(written)),
+                ..Default::default()
+            };
+            let extent = Extent {
+                length: 5,
+                stored: Some(stored),
+                ..Extent::default()
+            };
+            read_extent(&store, &extent, &mut [0; 5]).is_some()
+        };
+        assert_eq!([b"block", b"clock"].map(is_read), [true, false]);
+    }
+}

@@ -180,7 +180,12 @@ impl<'v, 'e> Locator<'v, 'e> {
     /// Locates one block for a current client. The result includes the writer's checksum, and for an erasure-coded block
     /// the locations of the shards.
     pub fn with_shards(&mut self, used: &UsedRun, block: BlockId) -> Result<v1::Block, StorageError> {
-        let sources = self.sources(used, block)?;
+        let mut sources = self.sources(used, block)?;
+        // An operator must be able to choose a replica that a repair has replaced.
+        if used.run.scheme.is_none() && self.checksums.seal_of(self.view, block)? == Seal::Disputed {
+            let replaced = Vec::from_iter(used.run.placed(block).filter(|first| !sources.contains(first)));
+            sources.extend(replaced);
+        }
         self.at_servers(used, block, sources)
     }
 

@@ -22,7 +22,7 @@ use minfs_state::storage::StorageError;
 use minfs_state::storage::tables::StateView;
 
 use super::search::{Reachable, may_be_sealed, reachable};
-use super::{Pace, Sealer, is_one_away};
+use super::{Pace, Sealer, is_away};
 use crate::data_servers::messages::DataServerReports;
 use crate::gateway::Locator;
 
@@ -170,7 +170,7 @@ impl Sealer {
             let reports = self.reports().await;
             let (files, next) = self
                 .state
-                .read(|view| next_files(view, is_one_away(&reports), &from))?;
+                .read(|view| next_files(view, reports.listed().any(is_away), &from))?;
             cursor = next;
             let mut found = Vec::new();
             let mut to_recheck = Vec::new();
@@ -242,15 +242,6 @@ impl Sealer {
             let Some(located) = self.locate(blocks, reports)? else {
                 return Ok(Verdict::NotComparable);
             };
-            if let (FileChecksum::Crc32c(crc32c), [Reachable { block, .. }]) = (&file.checksum, &located[..])
-                && block.size == file.size
-            {
-                suspects.extend(block.is_disputed.then(|| block.clone()));
-                return Ok(Verdict::Matches {
-                    checksums: vec![(block.id, *crc32c)],
-                    suspects,
-                });
-            }
             let stated = join_all(located.iter().map(|it| self.statements(&it.block))).await;
             for (Reachable { block, .. }, stated) in located.into_iter().zip(stated) {
                 size += block.size;

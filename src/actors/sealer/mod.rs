@@ -123,9 +123,8 @@ impl Pace {
 }
 
 /// Returns whether a DataServer may have replicas that the leader does not know of, and that a repair has replaced.
-fn is_one_away(reports: &DataServerReports) -> bool {
-    let is_away = |it: &DataServerReport| it.status == ServerStatus::Down || it.reported_ms.is_none();
-    reports.listed().any(|it| !it.addr.is_empty() && is_away(it))
+fn is_away(server: &DataServerReport) -> bool {
+    !server.addr.is_empty() && (server.status == ServerStatus::Down || server.reported_ms.is_none())
 }
 
 /// Returns the DataServers of the cluster, each with whether it can be asked about its blocks.

@@ -12,7 +12,8 @@ use minfs_state::domain::tables::ReadTables;
 use minfs_state::storage::StorageError;
 use minfs_state::storage::tables::StateView;
 
-use crate::data_servers::messages::{DataServerReports, Removal};
+use super::is_away;
+use crate::data_servers::messages::{DataServerReport, DataServerReports, Removal};
 use crate::gateway::Locator;
 
 /// The work of one search, counted in sealed blocks that it passes. A search takes well under a millisecond, because it
@@ -26,7 +27,7 @@ const UNSEALED_WORK: usize = WORK / 128;
 #[derive(Debug)]
 pub(super) struct Reachable {
     pub block: Block,
-    /// Whether all DataServers in the block's record are running.
+    /// Whether all DataServers that have or had the block are running.
     pub is_complete: bool,
 }
 
@@ -108,7 +109,12 @@ pub(super) fn reachable(
     }));
     let servers = Vec::from_iter(holders.iter().map(|report| report.server));
     let content = view.content(block)?;
-    let is_complete = content.is_some() || recorded.iter().all(|server| servers.contains(server));
+    // A repair or the coding may have spread a wrong replica, while the right ones are on DataServers that are away.
+    let may_have_had =
+        |it: &DataServerReport| used.run.scheme.is_some() || used.run.servers.contains(&it.server);
+    let lacks_witness = reports.listed().any(|it| is_away(it) && may_have_had(it));
+    let is_complete =
+        content.is_some() || !lacks_witness && recorded.iter().all(|server| servers.contains(server));
     let mut block = locator.at_servers(used, block, servers)?;
     block.content = content.unwrap_or_default().into();
     for addr in block.shards.iter_mut().flat_map(|shards| &mut shards.locations) {

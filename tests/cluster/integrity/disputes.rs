@@ -141,7 +141,9 @@ async fn right_replicas_that_return_replace_the_copies_of_a_wrong_one() {
     for (crc32c, md5) in [
         (Some(crc32c::crc32c(&Row::Replicated.bytes())), String::new()),
         (None, md5()),
+        (None, String::new()),
     ] {
+        let has_checksum = crc32c.is_some() || !md5.is_empty();
         let impatient = Setup {
             cluster: "{ heartbeat_timeout: 2s, permanent_down_threshold: 3s }",
             ..with_small_blocks()
@@ -175,9 +177,24 @@ async fn right_replicas_that_return_replace_the_copies_of_a_wrong_one() {
             },
         )
         .await;
-        site.cluster.logged(0, "does not match its checksum").await;
+        if has_checksum {
+            site.cluster.logged(0, "does not match its checksum").await;
+        }
 
         right.into_iter().for_each(|n| site.start_data_server(n));
+        if !has_checksum {
+            until("the block is disputed", EVENTUALLY, async || {
+                let counts = check_files(&site.client, "", 0).await.ok()?.counts;
+                (counts.disputed_blocks == 1).then_some(())
+            })
+            .await;
+            let trust = ["fsck", "--deep", "--trust", &block.locations[1], PATH];
+            let doors = site.doors().await;
+            until("the operator's choice is accepted", EVENTUALLY, async || {
+                doors.run(&trust).await.ok()
+            })
+            .await;
+        }
         assert_mended(&site).await;
     }
 }

@@ -78,7 +78,9 @@ impl BackupLocation {
             let (_, mut index, wrong) = self.compare(manifest, job, self.index(manifest).await?).await?;
             let wrong = index.take_wrong(&wrong);
             let stored = index.entries.iter().filter(|entry| entry.bundle != NO_BUNDLE);
-            let lost = place_lost(client, manifest, stored.map(|entry| entry.block).collect(), true).await?;
+            let stored = Vec::from_iter(stored.map(|entry| entry.block));
+            let ids = Vec::from_iter(stored.iter().map(|block| block.id));
+            let lost = place_lost(client, manifest, stored, true).await?;
             check_room(client, &lost).await?;
             let (bundles, _) =
                 index.by_bundle(|block| lost.binary_search_by_key(&block, |lost| lost.id).is_ok());
@@ -97,6 +99,9 @@ impl BackupLocation {
             report.degraded = degraded.load(Ordering::Relaxed);
             report.damage.extend(wrong);
             self.name_files(manifest, job, &mut report.damage).await?;
+            if report.damage.is_empty() {
+                check_undisputed(client, &ids).await?;
+            }
             Ok(self.conclude(report).await)
         })
     }
@@ -131,6 +136,26 @@ async fn place_lost(
     }
     blocks.retain(|block| lost.binary_search(&block.id).is_ok());
     Ok(blocks)
+}
+
+/// Fails if one of the blocks `ids` is disputed. The backup cannot decide, because it has copied just any replica.
+async fn check_undisputed(client: &Client, ids: &[u64]) -> Result<()> {
+    for ids in ids.chunks(MAX_LOCATED) {
+        let request = LocateBlocksRequest {
+            block_ids: ids.to_vec(),
+            ..LocateBlocksRequest::default()
+        };
+        if client
+            .locate_blocks(request)
+            .await?
+            .iter()
+            .any(|block| block.is_disputed)
+        {
+            return Err(Error::NotMoved("disputed blocks stay unreadable, because a repair restores only lost blocks: \
+                 get the files that `minfs fsck` lists with `minfs backup extract`, or run `minfs fsck --deep`".to_owned()));
+        }
+    }
+    Ok(())
 }
 
 /// Fails unless the DataServers have the space for all replicas and shards of the `lost` blocks.

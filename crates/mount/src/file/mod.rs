@@ -138,6 +138,7 @@ impl OpenFile {
         state.may_be_mapped |= has(flags, OFlags::RDWR);
         if has(flags, OFlags::RWMODE) {
             state.pending.amends = is_created;
+            state.pending.saved_to = is_created.then_some(0);
         }
         drop(state);
         let opened = fs.losses().now();

@@ -82,6 +82,8 @@ pub(super) struct Pending {
     is_synced: bool,
     /// When the file last got content, or was synced after that. `None` after it was emptied.
     written: Option<Instant>,
+    /// The size that the file must have while a program writes it from start to end, unless somebody else writes, too.
+    pub(super) saved_to: Option<u64>,
     /// How many times buffered writes of this file have been lost.
     failures: u64,
 }
@@ -119,11 +121,42 @@ impl Pending {
     }
 
     /// Returns whether `patch` begins another save of a file that has stayed open. A pause alone does not show that,
-    /// because a slow copy has pauses, too.
-    fn begins_save(&self, patch: &Patch) -> bool {
-        let is_at_start = !patch.appends && patch.content.first().is_some_and(|(offset, _)| *offset == 0);
-        let starts_over = is_at_start || patch.write.truncate == Some(0);
-        (self.is_synced || starts_over) && self.written.is_some_and(|at| at.elapsed() >= BETWEEN_SAVES)
+    /// because a slow save has pauses, too, after which it appends or fills in a header. The file has `size` bytes.
+    fn begins_save(&self, patch: &Patch, size: u64) -> bool {
+        let start = patch
+            .content
+            .first()
+            .filter(|_| !patch.appends)
+            .map(|(offset, _)| *offset);
+        let starts_over =
+            start == Some(0) && bytes_of(patch) > SMALL.min(size / 2) || patch.write.truncate == Some(0);
+        let edits_synced = self.is_synced && start.is_some_and(|start| start < size);
+        (starts_over || edits_synced) && self.written.is_some_and(|at| at.elapsed() >= BETWEEN_SAVES)
+    }
+
+    /// Tells the servers which save of a person's document `patch` belongs to. The file has `size` bytes.
+    fn mark_save(&mut self, patch: &mut Patch, size: u64) {
+        self.amends &= !self.begins_save(patch, size);
+        if patch.write.truncate == Some(0) {
+            self.written = None;
+            self.saved_to = Some(patch.write.extend_to);
+            return;
+        }
+        if !patch.content.is_empty() || self.written.is_some() {
+            self.written = Some(Instant::now());
+        }
+        // The rest of a save can arrive minutes later, after an outage. It must not mix with a colleague's newer save.
+        let start = patch
+            .content
+            .first()
+            .filter(|_| !patch.appends)
+            .map(|(offset, _)| *offset);
+        patch.write.expected_size = self.saved_to.filter(|end| start == Some(*end));
+        let end = patch
+            .content
+            .last()
+            .map(|(offset, data)| offset + data.len() as u64);
+        self.saved_to = patch.write.expected_size.and(end);
     }
 
     /// Returns whether a commit at this moment could separate the two parts of a split append.
@@ -191,16 +224,17 @@ impl Pending {
     }
 }
 
+fn bytes_of(patch: &Patch) -> u64 {
+    patch.content.iter().map(|(_, data)| data.len() as u64).sum()
+}
+
 impl State {
     fn address_patch(&mut self, fs: &Fs, patch: &mut Patch) {
         // Other mounts also serve databases and logs, whose commits would fill a bucket with versions.
-        if fs.owners.is_personal() && self.pending.begins_save(patch) {
-            self.pending.amends = false;
-        }
-        if patch.write.truncate == Some(0) {
-            self.pending.written = None;
-        } else if !patch.content.is_empty() || self.pending.written.is_some() {
-            self.pending.written = Some(Instant::now());
+        if fs.owners.is_personal() {
+            // Programs that lock a file share it on purpose.
+            self.pending.saved_to.take_if(|_| self.has_locked.is_some());
+            self.pending.mark_save(patch, self.node.size);
         }
         patch.write.file = Some(self.address.handle());
         patch.write.amends = std::mem::replace(&mut self.pending.amends, true);
@@ -240,15 +274,7 @@ impl State {
             .view
             .take()
             .and_then(|view| view.after(patch, self.node.size));
-        match patch.appends
-            || patch.content.is_empty()
-            || patch
-                .content
-                .iter()
-                .map(|(_, data)| data.len() as u64)
-                .sum::<u64>()
-                > SMALL
-        {
+        match patch.appends || patch.content.is_empty() || bytes_of(patch) > SMALL {
             true => self.known.clear(),
             false => patch
                 .content
@@ -515,6 +541,7 @@ impl File {
             }
             Err(errno) => {
                 fs.notices.drop_attributes(self.number);
+                state.pending.saved_to = None;
                 state.forget_content();
                 if errno != Errno::ECANCELED && !patch.content.is_empty() {
                     let why = std::io::Error::from_raw_os_error(errno.code());

@@ -173,5 +173,7 @@ pub const WITH_AUTHORS: u32 = 17;
 /// An empty version of a file does not thin out the content before it, and the history records that a mount has removed a
 /// directory.
 pub const WITH_UNDO_OF_STEPS: u32 = 17;
+/// A write can require the size of its file.
+pub const WITH_EXPECTED_SIZES: u32 = 17;
 /// An access key has a label, and the time of its last use.
 pub const WITH_KEY_LABELS: u32 = 17;

@@ -121,6 +121,7 @@ fn format_of_client_op(op: &ClientOp) -> u32 {
         {
             WITH_BLOCK_CHECKSUMS
         }
+        ClientOp::Write(write) if write.expected_size.is_some() => WITH_EXPECTED_SIZES,
         ClientOp::Write(write) if write.clears_setuid => WITH_SETUID_CLEARING,
         ClientOp::Write(write) if write.is_same_save => WITH_INTERIM_VERSIONS,
         ClientOp::Allocate { plan: Some(plan), .. } | ClientOp::Stage { plan: Some(plan), .. }
@@ -231,6 +232,7 @@ pub fn drop_newer_fields(command: &mut Command, format: u32) {
         }
         match op {
             ClientOp::Write(write) => {
+                write.expected_size.take_if(|_| format < WITH_EXPECTED_SIZES);
                 write.is_same_save &= format >= WITH_INTERIM_VERSIONS;
                 write.clears_setuid &= format >= WITH_SETUID_CLEARING;
             }

@@ -321,6 +321,7 @@ pub(super) fn write_to_proto(write: &Write) -> v1::Write {
         plan: write.plan.as_ref().map(plan_to_proto),
         block_checksums: write.block_checksums.clone(),
         content_crc32c: write.content_crc32c,
+        expected_size: write.expected_size,
     }
 }
 
@@ -378,6 +379,7 @@ pub(super) fn write_from_proto(write: v1::Write) -> Result<Write, DecodeError> {
         plan: write.plan.map(plan_from_proto),
         block_checksums: write.block_checksums,
         content_crc32c: write.content_crc32c,
+        expected_size: write.expected_size,
     };
     match write.inline_bytes() {
         ..=MAX_INLINE_BYTES => Ok(write),

@@ -30,6 +30,9 @@ use crate::shared::output::{Output, counted, human, printable};
 use crate::shared::paths::cluster_path;
 use crate::shared::progress::Progress;
 
+/// The first state format that has the writer's checksum of each block.
+const FORMAT_WITH_BLOCK_CHECKSUMS: u32 = 17;
+
 /// The maximum number of blocks that are transferred concurrently in separate requests.
 const JOBS: usize = 8;
 
@@ -200,6 +203,9 @@ impl Backups<'_> {
             Some(_) => format!("read {} of content {rate}", human(report.bytes)),
             None => "the content was not read: --read-data does that".to_owned(),
         });
+        if manifest.format < FORMAT_WITH_BLOCK_CHECKSUMS {
+            lines.push("this backup has no writers' checksums of blocks: a file without a CRC-32C may have been copied wrongly".to_owned());
+        }
         Ok(outcome(
             out,
             &manifest,

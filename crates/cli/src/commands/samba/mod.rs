@@ -23,6 +23,7 @@ use crate::shared::output::{Output, printable};
 use crate::shared::profiles::{Profile, secrets_of};
 
 const PROFILES: &str = "/etc/minfs-samba";
+const MOUNTS: &str = "/run/minfs-samba";
 const SMB_CONF: &str = "/etc/samba/smb.conf";
 const SHARE: &str = "/etc/samba/minfs.conf";
 const UNIT: &str = "/etc/systemd/system/minfs-samba@.service";
@@ -75,11 +76,15 @@ impl Samba {
         let users = client.users().await?;
         let wanted = self.wanted(&users, out)?;
         let smb_conf = self.read_smb_conf()?;
-        let (mut served, ended): (BTreeSet<_>, BTreeSet<_>) = self
+        let (mut served, invalid): (BTreeSet<_>, BTreeSet<_>) = self
             .configured()?
             .into_iter()
             .partition(|name| self.has_valid_token(name, &users));
         // The running mount of an ended user would pick up a new token, and serve whoever knows the old password.
+        let mounted = fs::read_to_string(self.local("/proc/self/mounts")).unwrap_or_default();
+        let mut ended = &wanted - &served;
+        ended.retain(|name| mounted.contains(&format!(" {MOUNTS}/{name} ")));
+        ended.extend(invalid.clone());
         let postponed = &wanted & &ended;
         let added = &(&wanted - &served) - &ended;
         served.extend(added.clone());
@@ -92,7 +97,7 @@ impl Samba {
             self.write_profile(client, settings, name, added.contains(name))
                 .await?;
         }
-        for name in &ended {
+        for name in &invalid {
             let file = self.local(profile_of(name));
             let removed = fs::remove_file(&file).and_then(|()| fs::remove_dir_all(secrets_of(&file)));
             removed.map_err(|error| local_failure(&file, error))?;
@@ -242,7 +247,11 @@ impl Samba {
         } else {
             include_str!("minfs.conf")
         };
-        self.write(SHARE, share.replace("@USERS@", &names))?;
+        let mounts = Vec::from_iter(users.iter().map(|name| format!("{MOUNTS}/{name}"))).join(" ");
+        self.write(
+            SHARE,
+            share.replace("@USERS@", &names).replace("@MOUNTS@", &mounts),
+        )?;
         let include = format!("include = {SHARE}");
         if smb_conf.lines().any(|line| line.trim() == include) {
             return Ok(());

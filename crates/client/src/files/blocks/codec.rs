@@ -284,6 +284,15 @@ mod tests {
     }
 
     #[test]
+    fn shards_that_agree_must_match_the_writers_checksum() {
+        let scheme: Scheme = "4+2".parse().unwrap();
+        let block = content(1000);
+        let crc32c = crc32c::crc32c(&block);
+        let is_decoded = |crc32c| decode(scheme, 1000, Some(crc32c), &shards(scheme, &block)).is_some();
+        assert_eq!([crc32c, crc32c ^ 1].map(is_decoded), [true, false]);
+    }
+
+    #[test]
     fn a_wrong_shard_counts_as_a_lost_one() {
         let (scheme, block): (Scheme, _) = ("4+2".parse().unwrap(), content(4000));
         for (wrong, at) in (0..6).flat_map(|wrong| [5, 1001, 1020].map(|at| (wrong, at))) {

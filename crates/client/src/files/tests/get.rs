@@ -165,6 +165,20 @@ async fn a_range_is_cut_from_the_whole_block_that_an_old_data_server_sends() {
 }
 
 #[tokio::test]
+async fn the_block_of_an_old_data_server_must_match_its_writers_checksum() {
+    let test = TestCluster::with_short_timeouts().await;
+    let content = bytes(60 * KIB);
+    test.put(&content, "/f").await.unwrap();
+    test.data.iter().for_each(DataServer::becomes_old);
+    let mut block = test.files.client().locate("/f").await.unwrap().blocks.remove(0);
+    for flipped in [0, 1] {
+        block.crc32c = Some(crc32c::crc32c(&content) ^ flipped);
+        let loaded = std::sync::Arc::new(test.files.clone()).load(block.clone()).await;
+        assert_eq!(loaded.is_ok(), flipped == 0);
+    }
+}
+
+#[tokio::test]
 async fn each_way_to_read_a_whole_file_compares_its_checksum() {
     let test = TestCluster::with_short_timeouts().await;
     test.put(&bytes(64 * KIB * 3), "/f").await.unwrap();

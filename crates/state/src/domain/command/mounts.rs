@@ -192,6 +192,8 @@ pub struct Write {
     pub block_checksums: Vec<BlockChecksums>,
     /// The writer's checksum of the inline content of all ranges, in order.
     pub content_crc32c: Option<u32>,
+    /// A precondition: the size of the file in bytes.
+    pub expected_size: Option<u64>,
     /// The placement for the ranges whose content is in the command. The leader sets this field.
     pub plan: Option<AllocationPlan>,
 }

@@ -157,6 +157,9 @@ fn write_or_refuse<T: Tables>(
         Stamp::PRESENT
     )?);
     let (old, now) = (&found.entry, context.now_ms);
+    if write.expected_size.is_some_and(|size| size != old.size) {
+        return Ok(Err(refusals::unexpected_size(target).into()));
+    }
     let factor = replication::inherited(tables, old)?;
     let plan = &AllocationPlan {
         replication: factor.unwrap_or(plan.replication),

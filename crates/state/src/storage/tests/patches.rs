@@ -135,6 +135,7 @@ impl Mount {
             plan: self.plan(),
             block_checksums: Vec::new(),
             content_crc32c: None,
+            expected_size: None,
         }
     }
 

@@ -160,6 +160,7 @@ impl Mount {
             }),
             block_checksums: Vec::new(),
             content_crc32c: None,
+            expected_size: None,
         };
         self.returned(rig, ClientOp::Write(Box::new(write)));
         true

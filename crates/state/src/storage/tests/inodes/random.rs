@@ -136,6 +136,7 @@ impl Model {
                     }),
                     block_checksums: Vec::new(),
                     content_crc32c: None,
+                    expected_size: None,
                 };
                 let written = rig.step(session, ClientOp::Write(Box::new(write)).into());
                 match written.map_err(reason_of) {

@@ -79,6 +79,7 @@ fn write(file: &Handle, content: Option<&'static str>, amends: bool, is_same_sav
         }),
         block_checksums: Vec::new(),
         content_crc32c: None,
+        expected_size: None,
     })))
 }
 

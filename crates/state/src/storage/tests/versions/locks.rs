@@ -258,6 +258,7 @@ impl World {
                 }),
                 block_checksums: Vec::new(),
                 content_crc32c: None,
+                expected_size: None,
             })),
         };
         self.session.1 += 1;
