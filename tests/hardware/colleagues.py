@@ -226,7 +226,7 @@ def share_beside_ext4():
     run("chown carl ext4")
     settings = re.sub("path = .*", f"path = {os.getcwd()}/ext4", Path("/etc/samba/minfs.conf").read_text())
     with open("/etc/samba/smb.conf", "a") as file:
-        file.write(settings.replace("[minfs]", "[ext4]"))
+        file.write(settings.replace("[minfs]", "[ext4]") + "force create mode = 0700\n")
 
 
 SUITES = "connect create read rw dir getinfo setinfo lock rename sharemode streams delete-on-close-perms timestamps compound fileid"

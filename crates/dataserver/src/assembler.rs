@@ -336,7 +336,7 @@ mod tests {
     #[tokio::test]
     async fn a_local_extent_must_match_its_writers_checksum() {
         let dir = tempfile::tempdir().unwrap();
-        let store = BlockStore::open_with(dir.path(), Some(0), 0, Some(1 << 20)).unwrap();
+        let store = BlockStore::open(dir.path(), Some(0)).unwrap();
         store
             .put_unchecked(vec![(BlockId(1), vec![bytes::Bytes::from_static(b"block")])])
             .await

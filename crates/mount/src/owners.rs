@@ -7,7 +7,7 @@
 //!
 //! Root mounts the entries in `/etc/fstab`, so those name the account: `map_root=UID` or `personal=ACCOUNT`.
 
-use fuser::{FileAttr, FileType};
+use fuser::FileAttr;
 use minfs_client::AttributeChange;
 use nix::unistd::User;
 use rustix::process::{getegid, geteuid};
@@ -104,12 +104,11 @@ impl Fs {
             Owners::Personal(uid, gid) => {
                 let perm = if self.number_of(attr.ino.0) == ROOT {
                     0o700
-                } else if !self.ignores_modes {
-                    attr.perm
-                } else if attr.kind == FileType::Directory {
+                } else if self.ignores_modes {
+                    // Samba grants "full control" only to an owner who has all three permissions.
                     attr.perm | 0o700
                 } else {
-                    attr.perm | 0o600
+                    attr.perm
                 };
                 FileAttr {
                     uid,

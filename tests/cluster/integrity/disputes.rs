@@ -173,7 +173,7 @@ async fn right_replicas_that_return_replace_the_copies_of_a_wrong_one() {
             3 * EVENTUALLY,
             async || {
                 let now = site.client.locate(PATH).await.ok()?.blocks.pop()?.locations;
-                (!now.iter().any(|addr| block.locations[1..].contains(addr))).then_some(())
+                (now.iter().filter(|addr| !block.locations.contains(addr)).count() == 2).then_some(())
             },
         )
         .await;

@@ -133,12 +133,12 @@ async fn the_checksum_of_a_file_of_the_former_release_overrules_its_replicas() {
             .unwrap()
             .crc32c
     };
-    for (count, wrong) in &cases[..3] {
+    for (count, wrong) in &cases[..2] {
         let (path, bytes) = (format!("/{count}-{wrong}"), content(1, count * BLOCK));
         let found = until("it is sealed", 3 * EVENTUALLY, async || sealed(&path).await).await;
         assert_eq!(found, crc32c::crc32c(&bytes[bytes.len() - BLOCK..]), "{path}");
     }
-    assert_eq!(sealed("/3-3").await, None);
+    assert_eq!([sealed("/1-3").await, sealed("/3-3").await], [None; 2]);
     // No reader gets a part of the damaged file, until an operator asks for what is left of it.
     let files = Files::new(site.client.clone(), TransferOptions::default());
     let last_byte = async || {

@@ -99,10 +99,11 @@ impl BackupLocation {
             report.degraded = degraded.load(Ordering::Relaxed);
             report.damage.extend(wrong);
             self.name_files(manifest, job, &mut report.damage).await?;
+            let report = self.conclude(report).await;
             if report.damage.is_empty() {
                 check_undisputed(client, &ids).await?;
             }
-            Ok(self.conclude(report).await)
+            Ok(report)
         })
     }
 }
