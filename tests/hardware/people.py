@@ -7,7 +7,6 @@ import os
 import re
 import shutil
 import signal
-import signal
 import subprocess
 import sys
 from contextlib import contextmanager, suppress
