@@ -338,12 +338,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = BlockStore::open(dir.path(), Some(0)).unwrap();
         store
-            .put_unchecked(vec![(BlockId(1), vec![bytes::Bytes::from_static(b"block")])])
+            .put_unchecked(vec![(BlockId(1), vec![Bytes::from_static(b"block")])])
             .await
             .remove(0)
             .unwrap();
         let is_read = |written: &[u8; 5]| {
-            let stored = minfs_proto::v1::Block {
+            let stored = Block {
                 id: 1,
                 crc32c: Some(crc32c::crc32c(written)),
                 ..Default::default()

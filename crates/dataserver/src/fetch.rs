@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn a_copy_that_has_changed_in_memory_is_refused() {
-        let checksums = Checksums::of(&[bytes::Bytes::from_static(b"block")]);
+        let checksums = Checksums::of(&[Bytes::from_static(b"block")]);
         let is_accepted =
             |arrived: &[u8; 5]| check_footer(BlockId(1), &checksums, Some(crc32c::crc32c(arrived))).is_ok();
         assert_eq!([b"block", b"clock"].map(is_accepted), [true, false]);

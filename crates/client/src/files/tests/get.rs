@@ -173,7 +173,7 @@ async fn the_block_of_an_old_data_server_must_match_its_writers_checksum() {
     let mut block = test.files.client().locate("/f").await.unwrap().blocks.remove(0);
     for flipped in [0, 1] {
         block.crc32c = Some(crc32c::crc32c(&content) ^ flipped);
-        let loaded = std::sync::Arc::new(test.files.clone()).load(block.clone()).await;
+        let loaded = Arc::new(test.files.clone()).load(block.clone()).await;
         assert_eq!(loaded.is_ok(), flipped == 0);
     }
 }
