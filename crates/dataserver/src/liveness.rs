@@ -3,8 +3,9 @@
 //! The write pipeline and the service for small blocks use this module. It also answers the health checks with which
 //! other writers detect hangs ([`minfs_client::hangs`]).
 //!
-//! Invariant: a destination is skipped only if it hangs and [`QUORUM`] other destinations accept the block. A
-//! destination that is merely slow, or that is needed for the quorum, gets the full stall timeout.
+//! Invariant: a destination is skipped only if it hangs, and [`QUORUM`] other destinations have accepted the block or
+//! were skipped earlier. If that leaves too few replicas, the client sends the block to each of the others itself. A
+//! destination that is merely slow, or that is the only one, gets the full stall timeout.
 
 use std::sync::Arc;
 

@@ -68,6 +68,15 @@ pub(super) enum Failure {
     Cancelled,
 }
 
+/// Returns whether a destination with this result counts towards the [`QUORUM`] after which a write stops waiting for
+/// destinations that hang.
+///
+/// A destination that was left out counts, too. It may work again when another one begins to hang, and only the client
+/// can still send it the block.
+pub(super) fn ends_wait(result: &Result<(), Failure>) -> bool {
+    matches!(result, Ok(()) | Err(Failure::Hangs))
+}
+
 /// Converts an error of the local disk into a `Failure`. Logs it, unless the disk is full or is already known to reject
 /// writes.
 pub(super) fn disk_failure(error: &io::Error) -> Failure {
@@ -211,6 +220,8 @@ impl Pipeline {
         for (at, sink) in self.sinks.iter_mut().enumerate() {
             match sink.feed.as_ref().map(|feed| feed.try_send(part.clone())) {
                 Some(Ok(())) => took += 1,
+                // See `ends_wait`.
+                None if sink.dropped == Some(Failure::Hangs) => took += 1,
                 Some(Err(TrySendError::Full(_))) => full.push(at),
                 // The sink's task has exited. Its result will report the reason.
                 Some(Err(TrySendError::Closed(_))) | None => sink.feed = None,
@@ -265,7 +276,8 @@ impl Pipeline {
         let results = self.liveness.join(results, |results| {
             results
                 .iter()
-                .filter(|result| matches!(result, Some(Ok(()))))
+                .flatten()
+                .filter(|result| ends_wait(result))
                 .count()
                 >= QUORUM
         });

@@ -30,7 +30,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use super::admission::Charge;
 use super::block_store::{BlockStore, CHUNK, Checksums, ReadError};
 use super::guard::WriteOnce;
-use super::pipeline::{FINISH_TIMEOUT_FACTOR, Failure, Outcome, Pipeline, disk_failure};
+use super::pipeline::{FINISH_TIMEOUT_FACTOR, Failure, Outcome, Pipeline, disk_failure, ends_wait};
 use super::service::{
     BLOCK_BUFFERS, CLIENT_TIMEOUT_FACTOR, Service, blocking, read_status, split, write_response,
     wrong_checksum,
@@ -277,13 +277,13 @@ impl SmallBlocks {
         }
         let count = blocks.len();
         let results = self.0.liveness.join(work, |results| {
-            // For each block, count the successful copies, and note whether any destination is still working on it.
+            // For each block, count the finished copies, and note whether any destination is still working on it.
             let mut copies = vec![(0, false); count];
             stored.iter().for_each(|index| copies[*index].0 += 1);
             for ((_, indices), results) in places.iter().zip(results) {
                 for (at, index) in indices.iter().enumerate() {
                     match results {
-                        Some(results) => copies[*index].0 += usize::from(results[at].is_ok()),
+                        Some(results) => copies[*index].0 += usize::from(ends_wait(&results[at])),
                         None => copies[*index].1 = true,
                     }
                 }

@@ -89,3 +89,41 @@ async fn only_a_destination_that_hangs_and_is_not_needed_is_left_out() {
     assert!(liveness.skips(&silent_addr, &[silent_addr.clone(), slow.addr().to_owned()]));
     assert!(!liveness.skips(&silent_addr, std::slice::from_ref(&silent_addr)));
 }
+
+#[tokio::test]
+async fn after_skipping_one_destination_a_write_does_not_wait_for_the_next_that_hangs() {
+    let meta = MetaServer::start();
+    let own = Node::with(&meta, |it| it.stall_timeout = Duration::from_secs(3600)).await;
+    let good = Node::start(&meta).await;
+    // These listeners accept connections and never answer.
+    let silent = [(); 3].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let silent_addr = |n: usize| silent[n].local_addr().unwrap().to_string();
+    let skipped = silent_addr(0);
+    let first = metadata(9, &[own.addr(), good.addr(), &skipped]);
+    assert_eq!(
+        write(&own.peer, first, b"x").await.unwrap().failed_replicas,
+        [skipped.as_str()]
+    );
+    // The small block waits for the confirmation, and the large one for room in a queue.
+    for (n, size) in [(1, 1), (2, 16 << 20)] {
+        let data = some_bytes(size, 1);
+        let written = write(
+            &own.peer,
+            metadata(n as u64, &[own.addr(), &skipped, &silent_addr(n)]),
+            &data,
+        );
+        let answer = timeout(Duration::from_secs(20), written).await.unwrap();
+        assert_eq!(answer.unwrap().failed_replicas.len(), 2);
+    }
+}
+
+#[tokio::test]
+async fn a_client_in_the_same_process_cannot_store_bytes_that_differ_from_their_checksum() {
+    let meta = MetaServer::start();
+    let node = Node::start(&meta).await;
+    let local = node.server.shortcut();
+    let crc32c = crc32c::crc32c(b"right");
+    assert!(!local.write_matching(1, crc32c, "wrong".into()).await);
+    assert!(local.write_matching(2, crc32c, "right".into()).await);
+    assert_eq!(node.blocks().0, [2]);
+}

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
-use futures::stream;
+use futures::stream::{self, FuturesUnordered, StreamExt};
 use minfs_proto::address::InvalidAddress;
 use minfs_proto::blocks::{CHUNK, MAX_BLOCK_BYTES, NewBlock, QUORUM};
 use minfs_proto::causes::FailureKind;
@@ -264,9 +264,8 @@ impl BlockWrite<'_> {
                     for addr in &lack {
                         self.record_error(addr, "the block was not forwarded to it");
                     }
-                    waiting = lack;
                     // This client may reach the DataServers that the first one could not reach.
-                    ask_each = true;
+                    return self.send_to_each(&lack, quorum).await;
                 }
                 None => drop(waiting.remove(0)),
             }
@@ -274,13 +273,30 @@ impl BlockWrite<'_> {
         // Old DataServers report a failure without naming the replicas that failed. Then send the block to
         // each DataServer separately, with an empty list so that it does not forward it.
         for addr in waiting {
-            if self.stored_on.len() >= quorum {
-                break;
-            }
-            match self.send(&addr, &[]).await {
-                Some((true, _)) => drop(self.stored_on.insert(addr)),
-                Some((false, _)) => self.record_error(&addr, "the DataServer did not store the block"),
-                None => (),
+            self.send_to_each(&[addr], quorum).await;
+        }
+    }
+
+    /// Sends the block to all `addresses` at once, because any of them may hang. Returns when `quorum` DataServers have
+    /// it, or all have answered.
+    async fn send_to_each(&mut self, addresses: &[String], quorum: usize) {
+        let BlockWrite {
+            files,
+            block,
+            payload,
+            ..
+        } = *self;
+        let mut writes = FuturesUnordered::new();
+        for addr in addresses {
+            writes.push(async move { (addr, files.data_servers.write(addr, block, &[], payload).await) });
+        }
+        while self.stored_on.len() < quorum
+            && let Some((addr, written)) = writes.next().await
+        {
+            match written {
+                Ok(answer) if answer.success => drop(self.stored_on.insert(addr.clone())),
+                Ok(_) => self.record_error(addr, "the DataServer did not store the block"),
+                Err(status) => self.record_status(addr, &status),
             }
         }
     }
@@ -292,11 +308,15 @@ impl BlockWrite<'_> {
         match data_servers.write(addr, self.block, replicas, self.payload).await {
             Ok(answer) => Some((answer.success, answer.failed_replicas)),
             Err(status) => {
-                self.is_full |= FailureKind::of(&status) == Some(FailureKind::DiskFull);
-                self.record_error(addr, &describe(&status));
+                self.record_status(addr, &status);
                 None
             }
         }
+    }
+
+    fn record_status(&mut self, addr: &str, status: &Status) {
+        self.is_full |= FailureKind::of(status) == Some(FailureKind::DiskFull);
+        self.record_error(addr, &describe(status));
     }
 
     fn record_error(&mut self, addr: &str, message: &str) {

@@ -97,6 +97,18 @@ async fn two_stored_replicas_are_enough_and_one_is_not() {
 }
 
 #[tokio::test]
+async fn a_block_that_was_not_forwarded_does_not_wait_for_the_server_that_still_hangs() {
+    let test = TestCluster::new(4 * MIB).await;
+    let others = [1, 2].map(|i| test.data[i].addr.clone());
+    test.data[0].fail_writes([DataFault::Failed(others.to_vec())]);
+    test.data[1].fail_always(DataFault::Hang);
+    let content = bytes(1);
+    let stored = tokio::time::timeout(TransferOptions::default().stall / 2, test.put(&content, "/f")).await;
+    assert_eq!(stored.unwrap().unwrap().under_replicated_blocks, 1);
+    assert_eq!(test.data[2].blocks().len(), 1);
+}
+
+#[tokio::test]
 async fn one_replica_is_enough_with_replication_1() {
     let test = TestCluster::with_short_timeouts().await;
     test.cluster.state().replication = 1;
