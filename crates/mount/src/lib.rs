@@ -123,7 +123,7 @@ pub struct Options {
     ///
     /// - `personal` shows every file as owned by the mounting user, keeps other users out, and makes calls fail with
     ///   `EHOSTDOWN` while the servers cannot be reached. With `bg`, such a mount also starts without the servers.
-    ///   With `ignore_modes`, it shows every file as readable and writable. It takes no write leases.
+    ///   With `ignore_modes`, it shows every file with all of the owner's permissions. It takes no write leases.
     /// - `idmap` allows id-mapped bind mounts. It needs `allow_other`.
     /// - `map_root` shows files that root owns as owned by the mounting user.
     /// - `own_past` keeps `.past` from showing a different directory that once had the same path.

@@ -16,7 +16,7 @@ use crate::fs::Fs;
 use crate::inodes::ROOT;
 use crate::{Error, Options};
 
-/// The option with which a personal mount shows every file as readable and writable. Samba's clients cannot run `chmod`.
+/// The option with which a personal mount shows every file with all of the owner's permissions. Samba's clients cannot run `chmod`.
 pub(crate) const IGNORE_MODES: &str = "ignore_modes";
 
 /// Which files are shown with another uid and gid than the stored ones.

@@ -24,6 +24,7 @@ mod privileges;
 mod quota;
 mod ranges;
 mod read;
+mod saves;
 mod show;
 mod small;
 mod sync;
@@ -137,8 +138,7 @@ impl OpenFile {
         let mut state = file.state();
         state.may_be_mapped |= has(flags, OFlags::RDWR);
         if has(flags, OFlags::RWMODE) {
-            state.pending.amends = is_created;
-            state.pending.saved_to = is_created.then_some(0);
+            state.pending.saves.note_opened(is_created);
         }
         drop(state);
         let opened = fs.losses().now();

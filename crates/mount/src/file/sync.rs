@@ -29,7 +29,7 @@ impl OpenFile {
 
     pub(crate) async fn sync(&self, fs: &Arc<Fs>, uid: Uid) -> Result<()> {
         self.file.flush(fs).await;
-        self.file.state().pending.note_synced();
+        self.file.state().pending.saves.note_synced();
         let drained = fs.leases.drained().await;
         let (own, any) = {
             let mut losses = fs.losses();

@@ -23,6 +23,7 @@ use minfs_client::proto::v1::{Time, Write, Written};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::ranges::{Dirty, within};
+use super::saves::Saves;
 use super::small::SMALL;
 use super::{File, OpenFile, State};
 use crate::attributes::{local_time, now, set_patched};
@@ -54,9 +55,6 @@ const MAX_DELAY: Duration = Duration::from_millis(600);
 /// How long to wait for the second part of an append that the kernel has split into two requests.
 const REST_WITHIN: Duration = Duration::from_millis(500);
 
-/// A program that keeps its document open pauses at least this long between two saves.
-const BETWEEN_SAVES: Duration = Duration::from_secs(1);
-
 /// Where in the file the data of a write belongs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Placement {
@@ -75,15 +73,7 @@ pub(super) type Done = Shared<BoxFuture<'static, Result<()>>>;
 pub(super) struct Pending {
     sealed: VecDeque<(Arc<Patch>, Done)>,
     collecting: Option<Batch>,
-    /// Whether the next commit may amend the previous one, instead of adding another version to the file's history.
-    pub(super) amends: bool,
-    /// Whether a program called `fsync` after the last commit. The history then treats the next commit as a separate
-    /// save of the file.
-    is_synced: bool,
-    /// When the file last got content, or was synced after that. `None` after it was emptied.
-    written: Option<Instant>,
-    /// The size that the file must have while a program writes it from start to end, unless somebody else writes, too.
-    pub(super) saved_to: Option<u64>,
+    pub(super) saves: Saves,
     /// How many times buffered writes of this file have been lost.
     failures: u64,
 }
@@ -113,50 +103,6 @@ pub(crate) struct Admitted {
 impl Pending {
     pub(super) fn is_empty(&self) -> bool {
         self.sealed.is_empty() && self.collecting.is_none()
-    }
-
-    pub(super) fn note_synced(&mut self) {
-        self.is_synced = true;
-        self.written = self.written.map(|_| Instant::now());
-    }
-
-    /// Returns whether `patch` begins another save of a file that has stayed open. A pause alone does not show that,
-    /// because a slow save has pauses, too, after which it appends or fills in a header. The file has `size` bytes.
-    fn begins_save(&self, patch: &Patch, size: u64) -> bool {
-        let start = patch
-            .content
-            .first()
-            .filter(|_| !patch.appends)
-            .map(|(offset, _)| *offset);
-        let starts_over =
-            start == Some(0) && bytes_of(patch) > SMALL.min(size / 2) || patch.write.truncate == Some(0);
-        let edits_synced = self.is_synced && start.is_some_and(|start| start < size);
-        (starts_over || edits_synced) && self.written.is_some_and(|at| at.elapsed() >= BETWEEN_SAVES)
-    }
-
-    /// Tells the servers which save of a person's document `patch` belongs to. The file has `size` bytes.
-    fn mark_save(&mut self, patch: &mut Patch, size: u64) {
-        self.amends &= !self.begins_save(patch, size);
-        if patch.write.truncate == Some(0) {
-            self.written = None;
-            self.saved_to = Some(patch.write.extend_to);
-            return;
-        }
-        if !patch.content.is_empty() || self.written.is_some() {
-            self.written = Some(Instant::now());
-        }
-        // The rest of a save can arrive minutes later, after an outage. It must not mix with a colleague's newer save.
-        let start = patch
-            .content
-            .first()
-            .filter(|_| !patch.appends)
-            .map(|(offset, _)| *offset);
-        patch.write.expected_size = self.saved_to.filter(|end| start == Some(*end));
-        let end = patch
-            .content
-            .last()
-            .map(|(offset, data)| offset + data.len() as u64);
-        self.saved_to = patch.write.expected_size.and(end);
     }
 
     /// Returns whether a commit at this moment could separate the two parts of a split append.
@@ -224,7 +170,7 @@ impl Pending {
     }
 }
 
-fn bytes_of(patch: &Patch) -> u64 {
+pub(super) fn bytes_of(patch: &Patch) -> u64 {
     patch.content.iter().map(|(_, data)| data.len() as u64).sum()
 }
 
@@ -233,12 +179,13 @@ impl State {
         // Other mounts also serve databases and logs, whose commits would fill a bucket with versions.
         if fs.owners.is_personal() {
             // Programs that lock a file share it on purpose.
-            self.pending.saved_to.take_if(|_| self.has_locked.is_some());
-            self.pending.mark_save(patch, self.node.size);
+            if self.has_locked.is_some() {
+                self.pending.saves.expect_any_size();
+            }
+            self.pending.saves.follow_document(patch, self.node.size);
         }
         patch.write.file = Some(self.address.handle());
-        patch.write.amends = std::mem::replace(&mut self.pending.amends, true);
-        patch.write.is_same_save = !std::mem::take(&mut self.pending.is_synced);
+        self.pending.saves.mark(patch);
     }
 
     /// Puts a patch into the session's queue of changes, or returns `None` if it cannot be queued. `bytes` is the
@@ -541,7 +488,7 @@ impl File {
             }
             Err(errno) => {
                 fs.notices.drop_attributes(self.number);
-                state.pending.saved_to = None;
+                state.pending.saves.expect_any_size();
                 state.forget_content();
                 if errno != Errno::ECANCELED && !patch.content.is_empty() {
                     let why = std::io::Error::from_raw_os_error(errno.code());

@@ -1,0 +1,86 @@
+//! Tells the servers which commits of a file belong to one save, so that the history keeps one version for each save.
+//! `write` calls this module for every commit.
+
+use std::time::{Duration, Instant};
+
+use minfs_client::files::Patch;
+
+use super::small::SMALL;
+use super::write::bytes_of;
+
+/// A program that keeps its document open pauses at least this long between two saves.
+const BETWEEN_SAVES: Duration = Duration::from_secs(1);
+
+/// What the earlier commits of one file say about the next commit.
+#[derive(Default)]
+pub(super) struct Saves {
+    /// Whether the next commit may amend the previous one, instead of adding another version to the file's history.
+    amends: bool,
+    /// Whether a program called `fsync` after the last commit. The history then treats the next commit as a separate
+    /// save of the file.
+    is_synced: bool,
+    /// When the file last got content, or was synced after that. `None` after it was emptied.
+    written: Option<Instant>,
+    /// The size that the file must have while a program writes it from start to end, unless somebody else writes, too.
+    saved_to: Option<u64>,
+}
+
+impl Saves {
+    /// Notes that a program has opened the file for writing.
+    pub(super) fn note_opened(&mut self, is_created: bool) {
+        self.amends = is_created;
+        self.saved_to = is_created.then_some(0);
+    }
+
+    pub(super) fn note_synced(&mut self) {
+        self.is_synced = true;
+        self.written = self.written.map(|_| Instant::now());
+    }
+
+    /// Lets the next commit succeed whatever size the file has.
+    pub(super) fn expect_any_size(&mut self) {
+        self.saved_to = None;
+    }
+
+    /// Notes `patch` as the next part of a person's document, which has `size` bytes. Call it before [`Self::mark`].
+    pub(super) fn follow_document(&mut self, patch: &mut Patch, size: u64) {
+        self.amends &= !self.begins_save(patch, size);
+        if patch.write.truncate == Some(0) {
+            self.written = None;
+            self.saved_to = Some(patch.write.extend_to);
+            return;
+        }
+        if !patch.content.is_empty() || self.written.is_some() {
+            self.written = Some(Instant::now());
+        }
+        // The rest of a save can arrive minutes later, after an outage. It must not mix with a colleague's newer save.
+        patch.write.expected_size = self.saved_to.filter(|end| start_of(patch) == Some(*end));
+        let end = patch
+            .content
+            .last()
+            .map(|(offset, data)| offset + data.len() as u64);
+        self.saved_to = patch.write.expected_size.and(end);
+    }
+
+    /// Records in `patch` whether it continues the previous commit.
+    pub(super) fn mark(&mut self, patch: &mut Patch) {
+        patch.write.amends = std::mem::replace(&mut self.amends, true);
+        patch.write.is_same_save = !std::mem::take(&mut self.is_synced);
+    }
+
+    /// Returns whether `patch` begins another save of a file that has stayed open. A pause alone does not show that,
+    /// because a slow save has pauses, too, after which it appends or fills in a header. The file has `size` bytes.
+    fn begins_save(&self, patch: &Patch, size: u64) -> bool {
+        let start = start_of(patch);
+        let starts_over =
+            start == Some(0) && bytes_of(patch) > SMALL.min(size / 2) || patch.write.truncate == Some(0);
+        let edits_synced = self.is_synced && start.is_some_and(|start| start < size);
+        (starts_over || edits_synced) && self.written.is_some_and(|at| at.elapsed() >= BETWEEN_SAVES)
+    }
+}
+
+/// Returns the offset of the first byte of `patch`, unless it appends or has no content.
+fn start_of(patch: &Patch) -> Option<u64> {
+    let first = patch.content.first().filter(|_| !patch.appends);
+    first.map(|(offset, _)| *offset)
+}
