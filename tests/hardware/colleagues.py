@@ -224,7 +224,7 @@ def share_beside_ext4():
     os.mkdir("ext4")
     mount_loop("ext4", "2G")
     run("chown carl ext4")
-    settings = re.sub("path = .*", f"path = {os.getcwd()}/ext4", Path("/etc/samba/minfs.conf").read_text())
+    settings = re.sub("(path|fileid:mntdir allow) = .*", rf"\1 = {os.getcwd()}/ext4", Path("/etc/samba/minfs.conf").read_text())
     with open("/etc/samba/smb.conf", "a") as file:
         file.write(settings.replace("[minfs]", "[ext4]") + "force create mode = 0700\n")
 

@@ -102,20 +102,21 @@ async fn fifty_concurrent_puts_spread_their_blocks_evenly_and_overwriting_leaves
     let client = cluster.any_client().await;
     let counts = data.healthy(&client, EVENTUALLY).await;
     assert_eq!(counts.files, 50);
-    let replicas = data.replicas();
     let blocks: usize = local
         .files
         .iter()
         .map(|(_, bytes)| bytes.len().div_ceil(BLOCK))
         .sum();
-    assert_eq!(
-        replicas.len(),
-        blocks,
-        "the disks must have every block of the files and no other"
-    );
-    for (block, holders) in &replicas {
-        assert_eq!(holders.len(), 3, "block {block} lies on {holders:?}");
-    }
+    // A put moves a block elsewhere if its DataServers do not answer for a second, which leaves garbage for a while.
+    until(
+        "the disks have three replicas of every block of the files, and no other",
+        3 * EVENTUALLY,
+        async || {
+            let replicas = data.replicas();
+            (replicas.len() == blocks && replicas.values().all(|holders| holders.len() == 3)).then_some(())
+        },
+    )
+    .await;
     let held: Vec<usize> = (0..data.len()).map(|n| data.blocks(n).len()).collect();
     let (least, most) = (held.iter().min().unwrap(), held.iter().max().unwrap());
     assert!(

@@ -88,9 +88,23 @@ impl Model {
         {
             back.inode = new.draw_inode();
         }
+        let back = back.map(Rc::new);
+        if end == Stamp::PRESENT {
+            if let Some(present) = present {
+                new.take(&way, at.now);
+                if back.as_ref().is_none_or(|back| back.inode != present.inode) {
+                    new.end_writes_of(&present);
+                }
+            }
+            match back.clone() {
+                Some(back) => new.put(&way, back, at.now),
+                None => edit_folder(edit(&mut new.tree, above)).mtime = at.now,
+            }
+        }
+        // A refusal must leave the past as it is.
+        self.check_quotas(&new)?;
         // Also for the time when it stood before: it may have another number now, and the time of versions that are not kept.
         let from = older.map_or(change, |older| older.entry.first());
-        let back = back.map(Rc::new);
         for (_, tree) in self
             .trees
             .iter_mut()
@@ -104,18 +118,6 @@ impl Model {
             match &back {
                 Some(back) => drop(children.insert(name.clone(), back.clone())),
                 None => drop(children.remove(name)),
-            }
-        }
-        if end == Stamp::PRESENT {
-            if let Some(present) = present {
-                new.take(&way, at.now);
-                if back.as_ref().is_none_or(|back| back.inode != present.inode) {
-                    new.end_writes_of(&present);
-                }
-            }
-            match back {
-                Some(back) => new.put(&way, back, at.now),
-                None => edit_folder(edit(&mut new.tree, above)).mtime = at.now,
             }
         }
         Ok((Outcome::Changed, new))
