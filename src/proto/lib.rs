@@ -30,6 +30,7 @@ pub mod codec;
 mod convert;
 pub mod direct_reads;
 pub mod direct_writes;
+mod disputes;
 mod elements;
 mod file_counts;
 #[cfg(any(test, feature = "fuzzing"))]

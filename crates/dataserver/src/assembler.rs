@@ -127,11 +127,14 @@ impl Assembler {
     /// and with `UNAVAILABLE` if no MetaServer answers.
     pub async fn locate(&self, id: BlockId, ticket: Bytes) -> Result<Assembled, Status> {
         match self.files()?.client().locate_patched(id.0, ticket.clone()).await {
-            Ok(block) => Ok(Assembled {
-                assembler: self.clone(),
-                ticket,
-                block,
-            }),
+            Ok(mut block) => {
+                block.reveal_sources();
+                Ok(Assembled {
+                    assembler: self.clone(),
+                    ticket,
+                    block,
+                })
+            }
             Err(Error::NotFound(why)) => Err(Status::not_found(why)),
             Err(Error::Denied(why)) => Err(Status::permission_denied(why)),
             Err(Error::Server {

@@ -64,6 +64,14 @@ fn with_small_blocks() -> Setup {
     }
 }
 
+async fn until_disputed(site: &Site) {
+    until("the block is disputed", EVENTUALLY, async || {
+        let counts = check_files(&site.client, "", 0).await.ok()?.counts;
+        (counts.disputed_blocks == 1).then_some(())
+    })
+    .await;
+}
+
 /// Waits until all replicas are right, and checks the file.
 async fn assert_mended(site: &Site) {
     until_sealed(&site.client).await;
@@ -112,6 +120,9 @@ async fn without_a_checksum_nobody_reads_until_an_operator_decides() {
             "{door:?}"
         );
     }
+    // A client of release 0.6.0 does not know of disputes, so it must find no replica.
+    let located = site.client.locate(PATH).await.unwrap().blocks.pop().unwrap();
+    assert!(located.locations.is_empty(), "{located:?}");
     for addr in &block.locations {
         assert!(read_block(addr, block.id).await == Err(Vec::new()), "{addr}");
     }
@@ -172,7 +183,8 @@ async fn right_replicas_that_return_replace_the_copies_of_a_wrong_one() {
             "the repair has copied the wrong replica",
             3 * EVENTUALLY,
             async || {
-                let now = site.client.locate(PATH).await.ok()?.blocks.pop()?.locations;
+                let located = site.client.locate(PATH).await.ok()?.blocks.pop()?;
+                let now = located.withheld.map_or(located.locations, |it| it.locations);
                 (now.iter().filter(|addr| !block.locations.contains(addr)).count() == 2).then_some(())
             },
         )
@@ -183,11 +195,7 @@ async fn right_replicas_that_return_replace_the_copies_of_a_wrong_one() {
 
         right.into_iter().for_each(|n| site.start_data_server(n));
         if !has_checksum {
-            until("the block is disputed", EVENTUALLY, async || {
-                let counts = check_files(&site.client, "", 0).await.ok()?.counts;
-                (counts.disputed_blocks == 1).then_some(())
-            })
-            .await;
+            until_disputed(&site).await;
             let trust = ["fsck", "--deep", "--trust", &block.locations[1], PATH];
             let doors = site.doors().await;
             until("the operator's choice is accepted", EVENTUALLY, async || {
@@ -197,4 +205,26 @@ async fn right_replicas_that_return_replace_the_copies_of_a_wrong_one() {
         }
         assert_mended(&site).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repair_from_a_backup_says_that_a_disputed_block_stays_unreadable() {
+    let Some(_fuse) = MountPoints::new() else { return };
+    let _turn = shared_turn();
+    let mut site = Site::start(setup(), None).await;
+    let doors = site.doors().await;
+    let (block, finalize) = store(&site, &[1]).await;
+    // While the right replica is away, the others agree, so the backup copies one of them.
+    let right = site
+        .links
+        .iter()
+        .position(|link| link.addr == block.locations[1])
+        .unwrap();
+    site.data.kill(right);
+    site.client.change(Operation::Finalize(finalize)).await.unwrap();
+    doors.back_up().await.unwrap();
+    site.start_data_server(right);
+    until_disputed(&site).await;
+    let shown = doors.run(&["backup", "repair", "./backup"]).await.unwrap_err();
+    assert!(shown.contains("disputed"), "{shown}");
 }

@@ -83,7 +83,8 @@ impl Found {
     pub fn remark(&self) -> String {
         let mut remark = String::new();
         if self.is_cut {
-            let (read, most) = (number(self.read), number(MAX_ENTRIES));
+            let read = number(self.read);
+            let most = number(MAX_ENTRIES);
             remark += &format!(
                 "Only {read} items were looked at, because the limit is {most} items or {} seconds. ",
                 MAX_TIME.as_secs()

@@ -152,6 +152,7 @@ impl<'v, 'e> Readable<'v, 'e> {
             }
             None => check_served(used, &block.locations, id)?,
         }
+        block.withhold_if_disputed();
         Ok(block)
     }
 }

@@ -78,6 +78,9 @@ fn located(
             block.crc32c = block.crc32c.or_else(|| Some(crc32c::crc32c(&content)));
             block.content = content.into();
         }
+        if !request.to_write {
+            block.withhold_if_disputed();
+        }
         Ok(block)
     };
     request.block_ids.iter().map(locate).collect()

@@ -280,7 +280,7 @@ impl ReadSummary {
             ),
             (
                 self.without_checksum,
-                "without a checksum: only the lengths and the replicas were compared",
+                "without a checksum of the whole file: only each block was checked",
             ),
             (self.changed, "deleted or replaced during the check"),
             (

@@ -86,7 +86,7 @@ pub(crate) struct Mount {
     /// Mount options as in /etc/fstab, separated by commas: ro, noexec, suid, dev, sync, and the other options of this
     /// command, written like allow_other or cache_size=1G. personal shows every file as yours, keeps other accounts out,
     /// and makes calls fail while the servers cannot be reached; personal=ACCOUNT does so for that account. With bg, a
-    /// personal mount also starts without the servers, and with ignore_modes, it shows every file as readable and writable.
+    /// personal mount also starts without the servers, and with ignore_modes, it shows every file with all of the owner's permissions.
     /// idmap allows id-mapped bind mounts. map_root shows root's files as owned by you, and
     /// map_root=UID as owned by that user. own_past makes .past hide earlier directories that had the same path as the
     /// mounted one. for_kubelet makes a stat call from outside a container fail if it gets no answer within 5 s.

@@ -40,8 +40,8 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Verified {
-    /// Whether the cluster has a checksum of the file, or of each of its blocks. Otherwise only its length and its
-    /// replicas were compared.
+    /// Whether the cluster has a checksum of the whole file. Otherwise only its length and each of its blocks were
+    /// checked, and the checksum of a block from an old client shows only that its replicas once agreed.
     pub has_checksum: bool,
     /// The block id and DataServer address of each damaged replica. Either the DataServer reported the damage, or the
     /// verifier found wrong bytes and had the replica discarded.
@@ -185,7 +185,7 @@ impl Verifier {
                 )));
             }
         };
-        found.has_checksum |= fetched.verified;
+        found.has_checksum = fetched.verified;
         wrong.extend(right.wrong);
         chosen.extend(right.chosen);
         if !self.repairs && difference.is_some() {
@@ -276,10 +276,7 @@ impl Verifier {
         let (name, size) = (&file.name, file.node.size);
         let has_checksum = file.node.crc32c.is_some() || !file.node.md5.is_empty();
         let mut found = Findings {
-            verified: Verified {
-                has_checksum: true,
-                ..Verified::default()
-            },
+            verified: Verified::default(),
             candidates: Candidates::new(hash_for(&file.node, false)),
             wrong: Vec::new(),
             chosen: Vec::new(),
@@ -298,13 +295,15 @@ impl Verifier {
                 return Err(changed(name));
             }
             length += block.size;
+            let mut block = block.clone();
+            block.reveal_sources();
+            let block = &block;
             let is_patched = self.files.has_extents(block);
             let stored = match is_patched {
                 true => Vec::from_iter(stored_blocks(block).filter(|it| compared.insert(it.id))),
                 false => vec![block],
             };
             for stored in stored {
-                found.verified.has_checksum &= stored.crc32c.is_some();
                 let count = match self
                     .compare_block(name, stored, has_checksum && !is_patched, &mut found)
                     .await
