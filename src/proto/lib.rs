@@ -37,6 +37,7 @@ mod file_counts;
 pub mod fuzzing;
 pub mod heartbeat;
 pub mod ids;
+pub mod imported;
 pub mod limits;
 pub mod metadata;
 pub mod modes;

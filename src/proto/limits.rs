@@ -97,14 +97,16 @@ pub fn check_key_label(label: &str) -> Result<(), String> {
 /// Checks the id of a key.
 ///
 /// # Errors
-/// Fails unless the id consists of 1 to 128 ASCII letters and digits.
+/// Fails unless the id consists of 1 to 128 printable ASCII characters. It cannot have the characters that separate the
+/// parts of a signature or a token.
 pub fn check_key_id(id: &str) -> Result<(), String> {
-    match (1..=MAX_KEY_ID_BYTES).contains(&id.len()) && id.chars().all(|c| c.is_ascii_alphanumeric()) {
-        true => Ok(()),
-        false => Err(format!(
-            "the id of a key has 1 to {MAX_KEY_ID_BYTES} letters and digits: {id:?}"
-        )),
+    let is_allowed = |c: char| c.is_ascii_graphic() && !"/,:=".contains(c);
+    if !(1..=MAX_KEY_ID_BYTES).contains(&id.len()) || !id.chars().all(is_allowed) {
+        return Err(format!(
+            "the id of a key has 1 to {MAX_KEY_ID_BYTES} letters, digits and punctuation marks other than / , : =: {id:?}"
+        ));
     }
+    Ok(())
 }
 
 /// The id prefix of the hidden access keys whose secrets store people's single sign-on records.
@@ -123,10 +125,10 @@ pub const MAX_MEMBERSHIP_BYTES: usize = 128 << 10;
 /// Checks the secret of a key.
 ///
 /// # Errors
-/// Fails unless the secret consists of 32 to 128 printable ASCII characters.
+/// Fails unless the secret has 8 to 128 bytes, and no control characters.
 pub fn check_secret(secret: &str) -> Result<(), String> {
-    match (32..=128).contains(&secret.len()) && secret.bytes().all(|c| c.is_ascii_graphic()) {
-        true => Ok(()),
-        false => Err("a secret has 32 to 128 printable characters".to_owned()),
+    if !(8..=128).contains(&secret.len()) || secret.contains(char::is_control) {
+        return Err("a secret has 8 to 128 printable characters".to_owned());
     }
+    Ok(())
 }

@@ -177,3 +177,7 @@ pub const WITH_UNDO_OF_STEPS: u32 = 17;
 pub const WITH_EXPECTED_SIZES: u32 = 17;
 /// An access key has a label, and the time of its last use.
 pub const WITH_KEY_LABELS: u32 = 17;
+/// A version or a delete marker can record its id and its time at another S3 server.
+pub const WITH_IMPORTS: u32 = minfs_proto::imported::FORMAT;
+/// The id of an access key can have punctuation marks.
+pub const WITH_PUNCTUATED_KEY_IDS: u32 = 17;

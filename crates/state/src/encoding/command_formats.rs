@@ -56,6 +56,9 @@ fn format_of_op(op: &Op) -> u32 {
         }
         Op::Upkeep(op) => format_of_upkeep_op(op),
         Op::User(UserOp { change, .. }) => match change {
+            UserChange::AddKey { id, .. } if id.contains(|c: char| c.is_ascii_punctuation()) => {
+                WITH_PUNCTUATED_KEY_IDS
+            }
             UserChange::Add { .. }
             | UserChange::Delete
             | UserChange::Grant { .. }
@@ -121,6 +124,7 @@ fn format_of_client_op(op: &ClientOp) -> u32 {
         {
             WITH_BLOCK_CHECKSUMS
         }
+        ClientOp::DeleteObject { imported, .. } if !imported.is_empty() => WITH_IMPORTS,
         ClientOp::Write(write) if write.expected_size.is_some() => WITH_EXPECTED_SIZES,
         ClientOp::Write(write) if write.clears_setuid => WITH_SETUID_CLEARING,
         ClientOp::Write(write) if write.is_same_save => WITH_INTERIM_VERSIONS,

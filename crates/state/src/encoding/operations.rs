@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use minfs_proto::blocks::MAX_INLINE_BYTES;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
+use minfs_proto::imported::Imported;
 use minfs_proto::limits::MAX_AVOIDED;
 use minfs_proto::object_keys::MAX_KEY_BYTES;
 use minfs_proto::path::{CleanPath, MAX_NAME_BYTES, MAX_PATH_BYTES};
@@ -200,7 +201,9 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             bucket,
             key,
             condition,
+            imported,
         } => P::DeleteObject(v1::DeleteObject {
+            imported: imported.clone(),
             bucket: target(bucket),
             key: key.clone(),
             condition: condition_to_proto(*condition),
@@ -339,7 +342,13 @@ pub fn operation_from_proto(operation: v1::Operation) -> Result<ClientOp, Decode
         P::MoveInside(moved) => ClientOp::MoveInside {
             target: target_from_proto(moved.target)?,
         },
+        P::DeleteObject(delete)
+            if !delete.imported.is_empty() && Imported::parse(&delete.imported, 0).is_none() =>
+        {
+            return Err(invalid("the record of an imported delete marker is not valid"));
+        }
         P::DeleteObject(delete) => ClientOp::DeleteObject {
+            imported: delete.imported,
             bucket: target_from_proto(delete.bucket)?,
             key: key_from_proto(delete.key)?,
             condition: condition_from_proto(delete.condition),

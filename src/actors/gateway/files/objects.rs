@@ -214,6 +214,11 @@ fn version_to_proto(
         }),
         stored: version.stored.0,
         is_latest: version.is_latest,
+        imported: version
+            .imported()
+            .filter(|_| version.is_marker)
+            .map(|record| record.bytes())
+            .unwrap_or_default(),
     })
 }
 

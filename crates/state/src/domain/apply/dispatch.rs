@@ -139,7 +139,8 @@ pub(super) fn perform_client_op<T: Tables>(
             bucket,
             key,
             condition,
-        } => keys::delete_object(tables, context, bucket, key, *condition),
+            imported,
+        } => keys::delete_object(tables, context, bucket, key, *condition, imported),
         ClientOp::DeleteVersion {
             bucket,
             key,

@@ -212,6 +212,8 @@ pub enum ClientOp {
         key: String,
         /// The precondition on the current version of the object.
         condition: Condition,
+        /// The [origin](minfs_proto::imported) of the delete marker, or nothing.
+        imported: Vec<u8>,
     },
     /// Deletes one version of an object, or a delete marker.
     DeleteVersion {
@@ -452,7 +454,12 @@ impl ClientOp {
             | ClientOp::Require { target, .. }
             | ClientOp::MoveInside { target }
             | ClientOp::SetRules { target, .. } => target.size_hint(),
-            ClientOp::DeleteObject { bucket, key, .. } => bucket.size_hint() + key.len(),
+            ClientOp::DeleteObject {
+                bucket,
+                key,
+                imported,
+                ..
+            } => bucket.size_hint() + key.len() + imported.len(),
             ClientOp::DeleteVersion { bucket, key, id, .. } => bucket.size_hint() + key.len() + id.len(),
             ClientOp::SetAttributes { target, attributes } => target.size_hint() + attributes.size_hint(),
             ClientOp::Rename { from, to, .. }

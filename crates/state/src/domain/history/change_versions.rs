@@ -8,9 +8,11 @@
 //! - While versioning is suspended, a new object or delete marker replaces the version `null`.
 
 use minfs_proto::ids::InodeId;
+use minfs_proto::imported::{IMPORTED, Imported};
 use minfs_proto::object_keys::{ATTRIBUTES, FOLDER, IMPLICIT, ITSELF, MARKED, NULL};
 
 use super::expiry::{expire_if_passed, strip};
+use super::imports::bind_version;
 use super::inode_names::forgotten;
 use super::past::{ChangeContext, file_past, keep_as_it_was, release, remove_past};
 use super::read_versions::{RecordKind, Records, Version, VersionRecord, Versions, View};
@@ -44,11 +46,12 @@ pub(crate) fn store<T: Tables>(
     entry.since = context.stamp;
     entry.origin.stored = None;
     entry.origin.ctime = context.ctime();
+    let had_id_at_source = bind_version(context, entry, change);
     entry.origin.has_id = bucket.as_ref().is_some_and(|bucket| match id_of_gateway(entry) {
         // A version id that was only inherited with the file's old attributes belongs to another version, so this
         // version needs its own id.
         Some(_) => !change.extended.contains_key(ATTRIBUTES),
-        None => bucket.versioning == Versioning::Enabled,
+        None => had_id_at_source.unwrap_or(bucket.versioning == Versioning::Enabled),
     });
     entry.origin.lock = ObjectLock::default();
     if let Some(settings) = bucket.as_ref().and_then(|bucket| bucket.object_lock)
@@ -264,7 +267,11 @@ pub(crate) fn file_of_folder(folder: &Entry, since: Stamp) -> Entry {
     };
     file.attributes.mode &= 0o666;
     file.attributes.access.clear();
-    file.attributes.extended.retain(|name, _| name == ATTRIBUTES);
+    // Only a state of format 17 or later has a record with the stamp of its entry.
+    let is_bound = |record: &[u8]| Imported::parse(record, folder.stored().0).is_some();
+    file.attributes
+        .extended
+        .retain(|name, value| name == ATTRIBUTES || name == IMPORTED && is_bound(value));
     file
 }
 

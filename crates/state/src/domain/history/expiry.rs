@@ -17,11 +17,13 @@ use minfs_proto::ids::InodeId;
 use minfs_proto::refusals;
 
 use super::adoption;
+use super::imports::record_of_marker;
 use super::inode_names::{forget_deleted, forgotten};
 use super::past::{ChangeContext, check_readable, file_past, release, remove_past};
 use crate::domain::blocks::pieces::{release_more, remove_references};
 use crate::domain::blocks::replicas::discard_open_writes;
 use crate::domain::command::{Applied, Outcome, Refusal};
+use crate::domain::formats::WITH_IMPORTS;
 use crate::domain::state::{Change, Entry, PastEntry, Right, Role, Snapshot, Stamp};
 use crate::domain::tables::{ExpiryKey, ReadTables, Tables};
 use crate::domain::tree::quotas::count_older;
@@ -355,6 +357,11 @@ pub(crate) fn strip<T: Tables>(
 ) -> Result<(), T::Error> {
     let mut marker = past.clone();
     (marker.entry, marker.role.no_version) = (Entry::nothing(past.until), true);
+    if let Some((attribute, record)) = record_of_marker(&past.entry)
+        && tables.counters()?.format >= WITH_IMPORTS
+    {
+        marker.entry.attributes.extended.insert(attribute, record);
+    }
     remove_references(tables, now, &past.entry)?;
     file_past(tables, directory, name, Some(past), &marker)
 }

@@ -7,6 +7,7 @@
 //! - `thinning`: decides which short-lived versions are dropped early.
 //! - [`past`]: moves an entry to the history, and lists a directory at an earlier moment.
 //! - [`inode_names`]: tracks hard links, and follows open files across renames and deletions.
+//! - `imports`: records where an imported version or delete marker has come from.
 //! - `adoption`: marks the object versions in history that older formats wrote.
 //! - [`expiry`]: removes old history, and manages snapshots.
 //! - `forget`: erases a single change from the history.
@@ -21,6 +22,7 @@ pub(super) mod change_versions;
 pub mod expiry;
 pub(super) mod forget;
 pub mod held_space;
+pub(super) mod imports;
 pub mod inode_names;
 pub mod kept_files;
 pub mod past;

@@ -8,12 +8,15 @@
 //! Invariant: every version that is found lies at the path of its key, so the rights at that path apply.
 
 use minfs_proto::ids::InodeId;
+use minfs_proto::imported::{IMPORTED, IMPORTED_MARKER, Imported};
 use minfs_proto::object_keys::{FOLDER, ITSELF, NULL, VERSION_MOMENTS, names_of, stamp_of, version_id};
 
 use super::past::check_readable;
 use crate::domain::access::rights::Demand;
 use crate::domain::command::{Refusal, Target};
-use crate::domain::formats::{WITH_RIGHTS_ON_THE_WAY, WITH_SAFE_UNDO, WITH_VERSION_SEEK, WITH_VERSIONS};
+use crate::domain::formats::{
+    WITH_IMPORTS, WITH_RIGHTS_ON_THE_WAY, WITH_SAFE_UNDO, WITH_VERSION_SEEK, WITH_VERSIONS,
+};
 use crate::domain::state::{Entry, EntryKind, PastEntry, Stamp};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::buckets::{Versioning, id_of_gateway, is_folder};
@@ -248,6 +251,15 @@ impl Version {
         (!self.is_marker).then(|| self.record.entry())
     }
 
+    /// Returns where this version or delete marker has come from, if it was imported.
+    pub fn imported(&self) -> Option<Imported<'_>> {
+        let attribute = if self.is_marker { IMPORTED_MARKER } else { IMPORTED };
+        Imported::parse(
+            self.record.entry().attributes.extended.get(attribute)?,
+            self.stored.0,
+        )
+    }
+
     /// Returns the inode of the directory that contains this version.
     pub fn directory(&self) -> InodeId {
         self.record.directory
@@ -411,14 +423,27 @@ impl Versions {
             *self = rest;
             return Ok(Some(version));
         }
+        let mut by_former_id = None;
         while let Some(version) = self.next(tables)? {
             // An id that encodes a stamp is compared by stamp only. Any writer can put an arbitrary id into the
             // attribute that release 0.3.0 used, and that id must not hide another version.
             if stamp.map_or(version.id == id, |stamp| version.stored == stamp) {
                 return Ok(Some(version));
             }
+            // The id that a version had at its source finds it, too. The oldest such version wins, so that no writer can
+            // hide a locked version by claiming its id.
+            if stamp.is_none()
+                && version.imported().is_some_and(|record| record.id == id)
+                && tables.counters()?.format >= WITH_IMPORTS
+            {
+                by_former_id = Some((version, self.clone()));
+            }
         }
-        Ok(None)
+        let Some((version, rest)) = by_former_id.filter(|_| self.records.view.has_ids) else {
+            return Ok(None);
+        };
+        *self = rest;
+        Ok(Some(version))
     }
 
     fn version(&mut self, record: VersionRecord) -> Version {

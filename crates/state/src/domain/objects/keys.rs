@@ -13,9 +13,9 @@ use crate::domain::blocks::replicas::discard_open_writes;
 use crate::domain::command::{Applied, AttributeChange, Condition, Outcome, Refusal, Target};
 use crate::domain::content::finalize::check_condition;
 use crate::domain::history::change_versions::{deleted, erase, file_of_folder, make_implicit, unlist};
-use crate::domain::history::inode_names;
 use crate::domain::history::past::{ChangeContext, file_past, retire};
 use crate::domain::history::read_versions::{RecordKind, Version, Versions, View, has_roles, names_of_key};
+use crate::domain::history::{imports, inode_names};
 use crate::domain::names::carry::inherit_group;
 use crate::domain::state::{Change, Entry, EntryKind, Origin, RetentionMode, Right, Role, Stamp};
 use crate::domain::tables::{ReadTables, Tables};
@@ -275,6 +275,7 @@ pub(crate) fn delete_object<T: Tables>(
     bucket: &Target,
     key: &str,
     condition: Condition,
+    imported: &[u8],
 ) -> Result<Applied, T::Error> {
     let key = allowed!(Key::find(tables, context.to_write(), bucket, key)?);
     let way = allowed!(Way::to(tables, context, &key)?);
@@ -330,6 +331,7 @@ pub(crate) fn delete_object<T: Tables>(
         }
         (None, _) => mark_deleted(tables, context, &key, directory, &name)?,
     }
+    imports::bind_marker(tables, context, (directory, &name), imported)?;
     deleted(tables, context, directory, &name)?;
     done
 }

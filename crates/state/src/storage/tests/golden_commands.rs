@@ -245,6 +245,7 @@ fn changes_of_the_past() -> Vec<(ClientOp, Vec<u8>)> {
                 bucket: a(),
                 key: "k".to_owned(),
                 condition: Condition::Missing,
+                imported: Vec::new(),
             },
             // 19 delete_object { 1 bucket, 2 key, 3 condition }
             [vec![0x9a], nested(0x01, &[first, b"\x12\x01k\x1a\x00"])].concat(),

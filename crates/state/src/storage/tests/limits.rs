@@ -135,6 +135,7 @@ fn no_change_makes_a_tree_deeper_than_the_limit() {
             bucket: InodeId(bottom).into(),
             key: "x/y".to_owned(),
             condition: Condition::Any,
+            imported: Vec::new(),
         }),
     ];
     for op in deeper {

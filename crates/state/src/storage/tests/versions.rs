@@ -68,6 +68,7 @@ fn delete_object(key: &str) -> Op {
         bucket: target("/b"),
         key: key.to_owned(),
         condition: Condition::Any,
+        imported: Vec::new(),
     })
 }
 
