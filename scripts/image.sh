@@ -21,6 +21,9 @@ collect() {
     local system="$1/system" file libraries libc=/lib
     install -D --strip -t "$system/usr/bin" "$programs"/{minfs,metaserver,dataserver}
     install -d "$system/sbin"
+    # For the commands and health checks of Compose files that were written for MinIO.
+    ln -sf minfs "$system/usr/bin/minio"
+    ln -sf minfs "$system/usr/bin/mc"
     ln -sf /usr/bin/minfs "$system/sbin/umount.fuse.minfs"
     mapfile -t libraries < <(ldd "$system"/usr/bin/* | sed -n 's|^\t[^/]*\(/.*\) (0x.*|\1|p' | sort -u)
     for file in "${libraries[@]}"; do

@@ -194,19 +194,6 @@ mc_client() {
     mc rb new/mc-lock
 }
 
-from_minio() {
-    local old
-    old="127.0.0.1:$(free_port)"
-    use_mc
-    export MINIO_ROOT_USER=anna MINIO_ROOT_PASSWORD=a-secret-of-anna MINIO_UPDATE=off MINIO_BROWSER=off MINIO_CALLHOME_ENABLE=off
-    serve "http://$old/minio/health/cluster" minio server --address "$old" --certs-dir certs data
-    mc alias set old "http://$old" anna a-secret-of-anna
-    "$programs/aws/bin/python" "$root/tests/s3/from_minio.py" fill "http://$old" "$endpoint"
-    awk '/^```/ { inside = /sh$/; next } inside' "$root/docs/guides/from-minio.md" >page.sh
-    bash -euo pipefail page.sh
-    "$programs/aws/bin/python" "$root/tests/s3/from_minio.py" compare "http://$old" "$endpoint"
-}
-
 registry() {
     local address skopeo=(skopeo --insecure-policy copy --src-tls-verify=false --dest-tls-verify=false)
     address="127.0.0.1:$(free_port)"
@@ -438,7 +425,6 @@ try "rclone mount" rclone_mount "$(version_of command rclone version)" "a file t
 try restic restic "$(version_of command restic version)" "a backup made, checked and restored"
 try "restic, object lock" restic_locked "$(version_of command restic version)" "backups and a prune in compliance mode; restored after all was deleted"
 try mc mc_client "$(of_conda minio minio-client)" "\`mirror\`, \`anonymous set\`, \`retention\`, \`legalhold\`, \`rm --bypass\`"
-try "mc, from MinIO" from_minio "$(of_conda minio minio-server)" "the commands of [From MinIO](from-minio.md); objects, versions and anonymous access compared"
 try "container registry" registry "$(version_of docker-registry --version)" "Distribution: an image pushed, garbage collected and pulled with skopeo"
 try DuckDB duckdb "$(of_conda duckdb duckdb-cli)" "Parquet in partitions written and queried"
 try delta-rs delta "$(package delta deltalake)" "two writers append to one table at once, and no commit is lost"

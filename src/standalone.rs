@@ -48,6 +48,7 @@ mod disk;
 mod disks;
 mod frontends;
 mod meta_server;
+mod minio;
 mod mount;
 mod network;
 mod ports;
@@ -191,6 +192,8 @@ async fn serve(
     if let ([path], true) = (&*paths, arguments.as_disk) {
         return disks::serve_one((path, encryption), is_ready, stop).await;
     }
+    paths.iter().try_for_each(|path| minio::check_directory(path))?;
+    minio::name_ignored_variables();
     // Read the files of options such as `--apply` and `--sign-on` first, so that an invalid file does not leave a
     // half-initialized data directory behind.
     let startup = arguments.startup()?;

@@ -172,6 +172,11 @@ def all_parts(full: bool) -> dict[str, Part]:
             Step(f"MINFS_EVENT_SEEDS={size(4, 40)} " + ignored(cluster, "events_give_the_listing").command, "events_give_the_listing"),
             tools="fuse s3", root=True,
         ),
+        "import": Part(
+            "leaving a real MinIO: random histories, kills, users and the application; an import from SeaweedFS",
+            Step("unshare --net sh -c 'ip link set lo up && python3 tests/integrations/leaving_minio.py'"),
+            tools="s3 network minio seaweedfs", root=True,
+        ),
         "keycloak": Part(
             "single sign-on with Keycloak and Chromium",
             Step("python3 tests/integrations/keycloak.py"), tools="browser s3 keycloak",

@@ -172,7 +172,7 @@ def test_a_lifecycle_rule_that_is_not_fully_understood_is_refused(bucket):
     expirations = ["", element("Days", "0"), element("Days", "1.5"), day + marker, day + element("Date", "2040-01-01T00:00:00Z"),
                    element("Date", "2040-01-01T00:00:01Z"), element("Date", "2040-01-01T00:00:00+02:00")]
     spared, week = element("NewerNoncurrentVersions", "3"), element("NoncurrentDays", "7")
-    noncurrent = ["", spared, element("NoncurrentDays", "0"), week + element("NewerNoncurrentVersions", "101")]
+    noncurrent = ["", element("NewerNoncurrentVersions", "0"), element("NoncurrentDays", "0"), week + element("NewerNoncurrentVersions", "101")]
     abort = element("AbortIncompleteMultipartUpload", element("DaysAfterInitiation", "1"))
     for rule in [
         *(element("Filter", inner) + element("Expiration", day) for inner in filters),

@@ -29,7 +29,7 @@ const SILENCE: Duration = Duration::from_secs(30);
 
 /// Substrings of the S3 error codes that are temporary, but come with status 400 or 409. The library decides about
 /// retries only by the status, so these responses are changed to 429.
-const PASSING: [&str; 4] = ["Throttl", "RequestLimitExceeded", "SlowDown", "OperationAborted"];
+pub(crate) const PASSING: [&str; 4] = ["Throttl", "RequestLimitExceeded", "SlowDown", "OperationAborted"];
 
 /// The error codes with which Ceph, MinIO and others say that a bucket has no room.
 const FULL: [&str; 4] = [
@@ -232,7 +232,7 @@ impl Service {
 }
 
 /// The text of the first element with this name.
-fn first_element<'x>(xml: &'x str, name: &str) -> Option<&'x str> {
+pub(crate) fn first_element<'x>(xml: &'x str, name: &str) -> Option<&'x str> {
     let (_, rest) = xml.split_once(&format!("<{name}>"))?;
     rest.split('<').next()
 }

@@ -6,6 +6,7 @@
 //!
 //! - `place` finds the backups in a location. `order` sorts them by age, and chooses the one to restore.
 //! - `objects` reads and writes objects, through `directory` or `s3` (which uses `aws`, `credentials` and `http`).
+//! - [`remote`] reads from another S3 server with the same credentials and transport, for `minfs import`.
 //! - `manifest` defines the JSON file that describes a backup.
 //! - `state` and [`records`] write and read the metadata.
 //! - `content` copies, verifies, extracts and restores the blocks. Its header explains incremental backups.
@@ -30,6 +31,7 @@ mod order;
 mod place;
 mod prune;
 pub mod records;
+pub mod remote;
 mod retention;
 mod s3;
 mod state;

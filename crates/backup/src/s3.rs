@@ -24,7 +24,7 @@ use crate::objects::{Object, Objects};
 type Result<T, E = object_store::Error> = std::result::Result<T, E>;
 
 /// The retry policy: throttling, server errors and broken connections are retried for up to five minutes.
-const RETRY: RetryConfig = RetryConfig {
+pub(crate) const RETRY: RetryConfig = RetryConfig {
     backoff: BackoffConfig {
         init_backoff: Duration::from_millis(200),
         max_backoff: Duration::from_secs(15),
@@ -36,7 +36,7 @@ const RETRY: RetryConfig = RetryConfig {
 
 /// The S3 errors after which a request must be signed again. The library does not retry them, and its own retries reuse
 /// the first signature. `SIGNATURES` is the maximum number of attempts.
-const SIGN_AGAIN: [&str; 4] = [
+pub(crate) const SIGN_AGAIN: [&str; 4] = [
     "ExpiredToken",
     "TokenRefreshRequired",
     "RequestTimeTooSkewed",
@@ -210,7 +210,7 @@ impl Bucket {
     }
 }
 
-fn connect(builder: AmazonS3Builder, settings: &Values) -> Result<AmazonS3, String> {
+pub(crate) fn connect(builder: AmazonS3Builder, settings: &Values) -> Result<AmazonS3, String> {
     // Install `ring` as the cryptography provider for TLS, unless one is installed already. The alternative, aws-lc,
     // takes minutes to build.
     #[expect(deprecated)]

@@ -13,8 +13,8 @@ use crate::commands::help::{self, EXIT_CODES, TEMPLATE};
 use crate::commands::users::{TokenCommand, UserCommand};
 use crate::commands::{
     apply, attributes, backup, cluster, connect, console, copy, csi, diff, edit, encryption, erasure, find,
-    fsck, init_cluster, list, members, mirror, mount, mounts, nodes, past, profile, public, ready, rename,
-    replicas, restore, s3, security, server, share, stat, transfer, usage, watch,
+    fsck, import, init_cluster, list, members, mirror, mount, mounts, nodes, past, profile, public, ready,
+    rename, replicas, restore, s3, security, server, share, stat, transfer, usage, watch,
 };
 use crate::shared::connection::Connection;
 use crate::shared::failure::Failure;
@@ -71,6 +71,7 @@ pub(crate) enum Command {
     Watch(watch::Watch),
     Share(share::Share),
     Public(public::Public),
+    Import(import::Import),
     Stat(stat::Stat),
     Mv(rename::Mv),
     Ln(nodes::Ln),
@@ -220,6 +221,7 @@ impl Command {
             Command::Stat(stat::Stat { path, .. })
             | Command::Log(past::Log { path })
             | Command::Watch(watch::Watch { path })
+            | Command::Import(import::Import { root: path, .. })
             | Command::Apply(apply::Apply { root: path, .. })
             | Command::Truncate(edit::Truncate { path, .. })
             | Command::Quota(usage::QuotaOfDirectory { path, .. })

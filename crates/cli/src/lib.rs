@@ -58,7 +58,20 @@ pub fn main(server: fn(ServerArguments) -> ExitCode) -> ExitCode {
 /// Runs the whole program like [`main`], with the additional functions from the servers' code that `beside` supplies.
 pub fn main_beside(server: fn(ServerArguments) -> ExitCode, beside: Beside) -> ExitCode {
     minfs_mount::run_child_if_called();
-    let words: Vec<OsString> = std::env::args_os().collect();
+    let mut words: Vec<OsString> = std::env::args_os().collect();
+    // The container image has this program as `mc`, too, for the health check `mc ready local` of MinIO's Compose files.
+    if words
+        .first()
+        .is_some_and(|program| std::path::Path::new(program).ends_with("mc"))
+    {
+        if words.get(1).is_none_or(|command| command != "ready") {
+            print_error(
+                "this is MinFS, which stands in only for `mc ready`. Run the real mc in another container, or see `minfs help`",
+            );
+            return (Exit::Usage as u8).into();
+        }
+        words.truncate(2);
+    }
     if let Some(code) = mount::unmount::run_if_called(&words) {
         return code.into();
     }
@@ -162,7 +175,10 @@ fn in_runtime(arguments: Arguments, out: &mut Output, beside: Beside) -> Exit {
     if let Command::Backup(backup) = &arguments.command {
         backup.command.set_priority();
     }
-    let mut threads = match is_gateway && !matches!(arguments.command, Command::Csi(_)) {
+    let mut threads = match matches!(
+        arguments.command,
+        Command::S3(_) | Command::Console(_) | Command::Import(_)
+    ) {
         true => tokio::runtime::Builder::new_multi_thread(),
         // One thread is enough: the work is waiting for servers. Files are read, written and hashed on separate threads.
         false => tokio::runtime::Builder::new_current_thread(),

@@ -74,6 +74,7 @@ impl Session {
             Command::Csi(csi) => csi.run(client, &self.settings).await,
             Command::Samba(samba) => samba.run(client, &self.settings, out).await,
             Command::Mounts(mounts) => mounts.run(client, out).await,
+            Command::Import(import) => import.run(client, out).await,
             Command::Public(public) => public.run(client, out).await,
             Command::Stat(stat) => stat.run(client, out).await,
             Command::Mv(mv) => mv.run(client, out).await,

@@ -17,12 +17,13 @@
 //! 4. `store`: stores buckets and objects as directories and files, without using any type of the `s3s` crate
 //! 5. `events`: notifies webhooks of changed objects
 //! 6. `handlers`: one function for each S3 operation, grouped by subject
-//! 7. `http`: connections, monitoring, host names and request signatures
-//! 8. [`presign`]: creates presigned URLs, for `minfs share`
+//! 7. [`presign`]: computes signatures, and creates presigned URLs for `minfs share`
+//! 8. `http`: connections, monitoring, host names and request signatures
 //! 9. [`public`]: shows and changes which paths are public, for `minfs public` and the console
 //! 10. [`exposure`]: finds the paths that a restore would make public
 //! 11. [`setup`]: configures a bucket as a file describes it, for `minfs apply`
-//! 12. `fuzzing`: the fuzz targets, which are not compiled into any server
+//! 12. [`import`]: copies buckets from another S3 server, for `minfs import`
+//! 13. `fuzzing`: the fuzz targets, which are not compiled into any server
 //!
 //! [`object_keys`](minfs_client::proto::object_keys) explains how object keys map to paths.
 
@@ -32,6 +33,7 @@ pub mod exposure;
 pub mod fuzzing;
 mod handlers;
 mod http;
+pub mod import;
 mod memory;
 mod policy;
 pub mod presign;

@@ -12,7 +12,7 @@ use minfs_client::keys::AccessKey;
 /// The longest lifetime that S3 accepts for a presigned URL.
 pub const MAX_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
-const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC
+pub(crate) const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
     .remove(b'.')
@@ -50,15 +50,27 @@ impl Link<'_> {
              &X-Amz-SignedHeaders=host"
         );
         let request = format!("GET\n{path}\n{query}\nhost:{host}\n\nhost\nUNSIGNED-PAYLOAD");
-        let request = hex(digest(&SHA256, request.as_bytes()).as_ref());
-        let signed = format!("AWS4-HMAC-SHA256\n{made}\n{}\n{request}", scope.join("/"));
-        let sign = |key: Vec<u8>, text: &str| {
-            let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), text.as_bytes());
-            tag.as_ref().to_vec()
-        };
-        let key = scope
-            .into_iter()
-            .fold(format!("AWS4{}", key.secret).into_bytes(), sign);
-        format!("{path}?{query}&X-Amz-Signature={}", hex(&sign(key, &signed)))
+        format!(
+            "{path}?{query}&X-Amz-Signature={}",
+            signature_of(&request, made, region, &key.secret)
+        )
     }
+}
+
+/// Returns the signature of a canonical request. `time` has the format of [`Link::made`].
+pub(crate) fn signature_of(request: &str, time: &str, region: &str, secret: &str) -> String {
+    let scope = [
+        time.split('T').next().unwrap_or_default(),
+        region,
+        "s3",
+        "aws4_request",
+    ];
+    let request = hex(digest(&SHA256, request.as_bytes()).as_ref());
+    let signed = format!("AWS4-HMAC-SHA256\n{time}\n{}\n{request}", scope.join("/"));
+    let sign = |key: Vec<u8>, text: &str| {
+        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), text.as_bytes());
+        tag.as_ref().to_vec()
+    };
+    let key = scope.into_iter().fold(format!("AWS4{secret}").into_bytes(), sign);
+    hex(&sign(key, &signed))
 }

@@ -5,6 +5,7 @@
 //! too.
 
 use minfs_client::proto::object_keys::{is_bucket_name, key_of};
+use minfs_client::proto::v1::ListObjectsRequest;
 use minfs_client::{Client, Error, Kind, Node, Result};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -18,6 +19,7 @@ use crate::store::access;
 use crate::store::attributes::Attributes;
 use crate::store::known::KNOWN_FOR;
 use crate::store::session::TRIES;
+use crate::store::settings::Versioning;
 
 /// The id of the policy statement to which [`Bucket::switch`] adds the public paths.
 const SID: &str = "MinfsPublic";
@@ -180,6 +182,40 @@ impl Bucket {
             read: allows(Action::GetObject, &object),
             list: is_folder(key) && allows(Action::ListBucket, name),
             write: allows(Action::PutObject, &object) || allows(Action::DeleteObject, &object),
+        }
+    }
+
+    /// Describes something in `folder` that is open to everybody, by the policy or by the ACL of an object or a version.
+    /// Returns `None` if there is nothing. This may list all objects in the folder.
+    ///
+    /// # Errors
+    /// Fails if the objects cannot be listed.
+    pub async fn open_part(&self, client: &Client, folder: &str) -> Result<Option<String>> {
+        let by_settings = self.opening_for(folder);
+        let stored = &self.access.stored;
+        if by_settings.is_some() || !stored.has_acls() || stored.block().ignore_public_acls {
+            return Ok(by_settings);
+        }
+        let has_versions = Versioning::of(&self.node) != Versioning::Never;
+        let mut request = ListObjectsRequest {
+            target: Some(self.path.as_str().into()),
+            prefix: folder.to_owned(),
+            limit: 1000,
+            ..ListObjectsRequest::default()
+        };
+        loop {
+            let page = client.list_versions(request.clone()).await?;
+            for version in page
+                .versions
+                .iter()
+                .filter(|it| it.node.is_some() && (has_versions || it.is_latest))
+            {
+                if self.public(&version.key, version.node.as_ref()).read {
+                    return Ok(Some(format!("the ACL of {}", version.key)));
+                }
+            }
+            let Some(next) = page.next else { return Ok(None) };
+            request.after = Some(next);
         }
     }
 

@@ -1,6 +1,8 @@
 //! Plans the changes that make a bucket match its description in the file for `minfs apply`. The changes pass the same
 //! checks as S3 requests. This module only computes the steps, and sends no request.
 
+use std::collections::BTreeSet;
+
 use minfs_client::proto::object_keys::{LIFECYCLE, NOTIFICATION};
 use minfs_client::proto::v1::BucketLock;
 use minfs_client::{AttributeChange, Node, Operation};
@@ -12,6 +14,7 @@ pub use crate::events::rules::Rule as Notification;
 use crate::events::{rules, targets::Webhooks};
 use crate::policy::access::AccessDocument;
 use crate::policy::document::Policy;
+pub use crate::policy::quirks::Quirk;
 use crate::store::directories::set_attributes;
 use crate::store::rules::{Expiration, Filter, MAX_RULES, RawRules};
 use crate::store::settings::{BucketSettings, Versioning};
@@ -131,7 +134,7 @@ fn in_stored_form(value: &Value) -> Value {
         }
         let value = match (stored.as_str(), value) {
             _ if takes_number(name) => as_number(value),
-            ("expired_object_delete_marker", _) => as_truth(value),
+            ("expired_object_delete_marker" | "expired_object_all_versions", _) => as_truth(value),
             ("id" | "prefix" | "key" | "value", Value::Bool(_) | Value::Number(_)) => {
                 value.to_string().into()
             }
@@ -189,7 +192,7 @@ fn lifecycle_of(typed: &Value) -> Result<Option<RawRules>, String> {
     let rules = serde_json::from_value(rules).map_err(|why| why.to_string())?;
     let mut lifecycle = RawRules {
         rules,
-        varies_by_storage_class: false,
+        ..RawRules::default()
     };
     if lifecycle.rules.len() > MAX_RULES {
         return Err(format!("it can have {MAX_RULES} rules"));
@@ -226,6 +229,26 @@ impl Present<'_> {
             prunes: !is_named,
             operations: vec![set_attributes(self.path, change)],
         })
+    }
+
+    /// Returns the step after which the bucket has exactly these quirks, and the bucket as it is then. Returns `None` if
+    /// nothing must change.
+    pub fn like_minio(&self, quirks: &BTreeSet<Quirk>) -> Option<(Step, Node)> {
+        let mut stored =
+            AccessDocument::of(&self.node.access).filter(|stored| stored.like_minio != *quirks)?;
+        stored.like_minio = quirks.clone();
+        let step = Step {
+            what: format!("set like_minio to {}", serde_json::json!(quirks)),
+            prunes: false,
+            operations: vec![access::configuration(self.path, &stored)],
+        };
+        Some((
+            step,
+            Node {
+                access: stored.bytes(),
+                ..self.node.clone()
+            },
+        ))
     }
 
     /// Returns the step that sets or removes the bucket policy, or `None` if the bucket already has the desired policy.

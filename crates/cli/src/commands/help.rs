@@ -22,6 +22,7 @@ Transfer
   put          upload a file              get          download a file
   cp           copy files and trees       sync         copy only what differs
   share        make a download link       migrate      from the server in Go
+  import       buckets from MinIO or any other S3 server
 Change
   mkdir        create directories         touch        create empty files
   mv           rename or move             rm           delete

@@ -22,6 +22,7 @@ pub(crate) mod erasure;
 pub(crate) mod find;
 pub(crate) mod fsck;
 pub(crate) mod help;
+pub(crate) mod import;
 pub(crate) mod init_cluster;
 pub(crate) mod list;
 pub(crate) mod members;

@@ -57,8 +57,18 @@ impl Public {
             false => Bucket::at(client, &bucket).await?,
         };
         let public = bucket.public(&key, node.as_ref().filter(|_| !is_folder));
-        let document = json!({"path": path, "read": public.read, "list": public.list, "write": public.write});
-        out.result(&document, printable(&format!("{path} is {public}")));
+        let mut document =
+            json!({"path": path, "read": public.read, "list": public.list, "write": public.write});
+        let mut verdict = public.to_string();
+        if is_folder
+            && !public.is_any()
+            && !self.off
+            && let Some(cause) = bucket.open_part(client, &key).await?
+        {
+            verdict = format!("public in part, by {cause}");
+            document["in_part"] = cause.into();
+        }
+        out.result(&document, printable(&format!("{path} is {verdict}")));
         Ok(Exit::Ok)
     }
 }
@@ -86,7 +96,7 @@ async fn list(client: &Client, root: &str, out: &mut Output) -> Result<Exit, Fai
         )));
     }
     if openings.is_empty() {
-        out.note("no bucket is public; single objects may be, by their ACLs");
+        out.note("no bucket is public; single objects may be, by their ACLs: `minfs public /BUCKET` looks for them");
     }
     Ok(Exit::Ok)
 }

@@ -155,6 +155,9 @@ fn print_stat(
             "the content is encrypted with a customer's key".to_owned(),
         );
     }
+    if !s3.like_minio.is_empty() {
+        field("s3", format!("like_minio={}", json!(s3.like_minio)));
+    }
     if let Some(etag) = s3.etag {
         field("etag", etag);
     }

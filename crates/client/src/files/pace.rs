@@ -33,6 +33,12 @@ impl Files {
             ..self.clone()
         }
     }
+
+    /// Waits until the limit of [`Self::with_rate`] allows `bytes` more bytes. It is for transfers that `Files` does not
+    /// make itself.
+    pub async fn wait_for_rate(&self, bytes: u64) {
+        wait(self.pace.as_deref(), bytes).await;
+    }
 }
 
 /// Waits until the rate limit allows `bytes` more bytes to be transferred.

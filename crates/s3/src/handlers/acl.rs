@@ -11,6 +11,7 @@ use crate::handlers::fields::{owner, text_of};
 use crate::policy::access::AccessDocument;
 use crate::policy::acl::{self, Acl, ObjectAcl};
 use crate::policy::actions::Action;
+use crate::policy::quirks::Quirk;
 use crate::store::error::StoreError;
 use crate::store::{access, buckets, fields};
 
@@ -168,6 +169,11 @@ pub(crate) async fn resolved(call: &Call, mut acl: Acl, owner: &str) -> S3Result
 
 /// Fails if the bucket's object ownership setting disables ACLs.
 fn check_has_acls(bucket: &AccessDocument) -> S3Result<()> {
+    if bucket.has(Quirk::IgnoreAcls) {
+        return Err(not_implemented(
+            "ACLs in a bucket with the setting like_minio: use a policy",
+        ));
+    }
     match bucket.has_acls() {
         true => Ok(()),
         false => Err(s3_error!(
@@ -175,6 +181,14 @@ fn check_has_acls(bucket: &AccessDocument) -> S3Result<()> {
             "the bucket has the object ownership BucketOwnerEnforced: send no ACL, and use a policy"
         )),
     }
+}
+
+/// Fails if a request cannot even set the ACL `private`. MinIO accepts that request.
+fn check_accepts_private(bucket: &AccessDocument) -> S3Result<()> {
+    if bucket.has(Quirk::IgnoreAcls) {
+        return Ok(());
+    }
+    check_has_acls(bucket)
 }
 
 /// Checks that the settings of a bucket permit `acl` on the bucket or on one of its objects.
@@ -286,7 +300,7 @@ pub(crate) async fn put_bucket_acl(
 ) -> S3Result<S3Response<PutBucketAclOutput>> {
     let (input, bucket) = (request.input.access_control_policy, &request.input.bucket);
     let present = buckets::settings_of(&call.session, bucket).await?.access.stored;
-    check_has_acls(&present)?;
+    check_accepts_private(&present)?;
     let owner = call.owners(bucket).await?.of_bucket();
     let acl = for_bucket(resolved(call, acl_of(&request.headers, input, &owner)?, &owner).await?);
     // Skip the write if the ACL stays private. Many clients routinely set `private`, even for users who do not
@@ -345,7 +359,7 @@ pub(crate) async fn put_object_acl(
     )
     .await?;
     let settings = call.session.bucket(at.0).await?;
-    check_has_acls(&settings.access.stored)?;
+    check_accepts_private(&settings.access.stored)?;
     let acl = for_object(&call, &settings.access.stored, at, acl).await?;
     if acl != object.attributes.acl {
         fields::set_field(&call.session, at, &object, "acl", fields::json_of(acl)).await?;

@@ -23,6 +23,7 @@ use crate::policy::access::Verdict;
 use crate::policy::actions::Action;
 use crate::policy::conditions::{ConditionKey, Fact};
 use crate::policy::document::Question;
+use crate::policy::quirks::Quirk;
 use crate::store::error::StoreError;
 use crate::store::objects::{Find, Object};
 use crate::store::session::Store;
@@ -84,6 +85,18 @@ impl Authorizer {
         })
     }
 
+    /// Returns the key that a client means by `key`. See [`Quirk::DropLeadingSlash`].
+    pub(crate) async fn meant_key(&self, bucket: &str, key: String) -> S3Result<String> {
+        let rest = key.trim_start_matches('/');
+        if rest.len() < key.len()
+            && !rest.is_empty()
+            && self.in_bucket(bucket).await?.has(Quirk::DropLeadingSlash)
+        {
+            return Ok(rest.to_owned());
+        }
+        Ok(key)
+    }
+
     /// Loads the settings of the source bucket of a copy, like `in_bucket`. A different header names the expected owner
     /// of that bucket.
     pub(crate) async fn in_source<'a>(&'a self, name: &'a str) -> S3Result<InBucket<'a>> {
@@ -114,6 +127,26 @@ impl Authorizer {
 }
 
 impl InBucket<'_> {
+    pub(crate) fn has(&self, quirk: Quirk) -> bool {
+        self.settings.access.stored.has(quirk)
+    }
+
+    /// Returns whether the policy keeps the caller from reading the metadata or the tags of `key`, or could do so. Unless
+    /// the caller `has_right` to read, the policy must allow it.
+    pub(crate) fn hides(&self, key: &str, version: Option<&str>, has_right: bool) -> bool {
+        let least = if has_right {
+            Verdict::Silent
+        } else {
+            Verdict::Allow
+        };
+        [Action::GetObject, Action::GetObjectTagging]
+            .into_iter()
+            .any(|action| {
+                let (verdict, action) = self.about(action, (key, version), None);
+                verdict < least || self.settings.access.looks_at_tags(action)
+            })
+    }
+
     fn user(&self) -> Option<&str> {
         self.authorizer.call.user()
     }

@@ -48,6 +48,14 @@ fn seconds_in(date: &str) -> Option<i64> {
     // Both parsers are needed: only s3s accepts years before 1970, and only httpdate accepts the two obsolete formats.
     let time = Timestamp::parse(TimestampFormat::HttpDate, date).ok();
     time.or_else(|| Some(httpdate::parse_http_date(date).ok()?.into()))
+        // Java's RFC_1123_DATE_TIME writes the first days of a month with one digit.
+        .or_else(|| {
+            Some(
+                httpdate::parse_http_date(&date.replacen(", ", ", 0", 1))
+                    .ok()?
+                    .into(),
+            )
+        })
         .map(seconds)
 }
 

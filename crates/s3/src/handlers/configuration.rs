@@ -9,6 +9,7 @@ use time::{OffsetDateTime, UtcOffset};
 
 use crate::handlers::call::Call;
 use crate::handlers::errors::custom_error;
+use crate::handlers::extensions::{MoreElements, response_with};
 use crate::store::buckets;
 use crate::store::clock::new_id;
 use crate::store::rules::{MAX_RULES, RawRules};
@@ -101,6 +102,9 @@ pub(crate) async fn delete_bucket_cors(
     ))
 }
 
+/// The element of an `Expiration` with which MinIO deletes all versions of an object.
+const ALL_VERSIONS: &str = "ExpiredObjectAllVersions";
+
 const VARIES: &str = TransitionDefaultMinimumObjectSize::VARIES_BY_STORAGE_CLASS;
 
 fn minimum_size(lifecycle: &RawRules) -> TransitionDefaultMinimumObjectSize {
@@ -114,22 +118,49 @@ pub(crate) async fn get_bucket_lifecycle_configuration(
     call: &Call,
     request: S3Request<GetBucketLifecycleConfigurationInput>,
 ) -> S3Result<S3Response<GetBucketLifecycleConfigurationOutput>> {
-    let lifecycle = buckets::settings_of(&call.session, &request.input.bucket)
+    let mut lifecycle = buckets::settings_of(&call.session, &request.input.bucket)
         .await?
         .lifecycle
         .ok_or_else(|| s3_error!(NoSuchLifecycleConfiguration, "the bucket has no lifecycle rules"))?;
-    Ok(S3Response::new(GetBucketLifecycleConfigurationOutput {
+    let flags = lifecycle
+        .rules
+        .iter_mut()
+        .filter_map(|rule| rule.all_versions().map(Option::take));
+    let element = |flag: bool| format!("<{ALL_VERSIONS}>{flag}</{ALL_VERSIONS}>");
+    let more = MoreElements {
+        before: "</Expiration>",
+        texts: flags.map(|flag| flag.map(element).unwrap_or_default()).collect(),
+    };
+    let output = GetBucketLifecycleConfigurationOutput {
         transition_default_minimum_object_size: Some(minimum_size(&lifecycle)),
         rules: Some(translated(lifecycle.rules)?),
-    }))
+    };
+    Ok(response_with(output, Some(more)))
 }
 
-pub(crate) async fn put_bucket_lifecycle_configuration(
-    call: &Call,
-    request: S3Request<PutBucketLifecycleConfigurationInput>,
-) -> S3Result<S3Response<PutBucketLifecycleConfigurationOutput>> {
-    let input = request.input;
-    let mut sent = input.lifecycle_configuration.unwrap_or_default();
+/// Parses an XML document into one of the types of s3s.
+pub(crate) fn from_xml<T: for<'x> s3s::xml::Deserialize<'x>>(text: &str) -> S3Result<T> {
+    let mut reader = s3s::xml::Deserializer::new(text.as_bytes());
+    let parsed = T::deserialize(&mut reader).and_then(|parsed| reader.expect_eof().map(|()| parsed));
+    parsed.map_err(|why| s3_error!(MalformedXML, "the XML is not valid: {why}"))
+}
+
+/// Parses lifecycle rules from a document that has only elements and plain text. The rules are not validated yet.
+pub(crate) fn parse_lifecycle(xml: &str) -> S3Result<RawRules> {
+    let mut known = String::new();
+    let mut flags = Vec::new();
+    for rule in xml.split_inclusive("</Rule>") {
+        let element = |flag: bool| format!("<{ALL_VERSIONS}>{flag}</{ALL_VERSIONS}>");
+        let flag = [true, false]
+            .into_iter()
+            .find(|flag| rule.contains(&element(*flag)));
+        known += &rule.replacen(&flag.map(element).unwrap_or_default(), "", 1);
+        flags.push(flag);
+    }
+    if known.contains(&format!("<{ALL_VERSIONS}")) {
+        return Err(s3_error!(MalformedXML, "{ALL_VERSIONS} is true or false"));
+    }
+    let mut sent: BucketLifecycleConfiguration = from_xml(&known)?;
     for date in sent
         .rules
         .iter_mut()
@@ -142,6 +173,20 @@ pub(crate) async fn put_bucket_lifecycle_configuration(
             .into();
     }
     let mut lifecycle: RawRules = translated(sent)?;
+    for (rule, flag) in lifecycle.rules.iter_mut().zip(flags) {
+        if let Some(all_versions) = rule.all_versions() {
+            *all_versions = flag;
+        }
+    }
+    Ok(lifecycle)
+}
+
+pub(crate) async fn put_bucket_lifecycle_configuration(
+    call: &Call,
+    mut request: S3Request<PutBucketLifecycleConfigurationInput>,
+) -> S3Result<S3Response<PutBucketLifecycleConfigurationOutput>> {
+    let input = request.input;
+    let mut lifecycle: RawRules = request.extensions.remove().unwrap_or_default();
     let size = input.transition_default_minimum_object_size;
     lifecycle.varies_by_storage_class = size.is_some_and(|size| size.as_str().eq_ignore_ascii_case(VARIES));
     if lifecycle.rules.is_empty() || lifecycle.rules.len() > MAX_RULES {

@@ -11,7 +11,7 @@ use crate::handlers::checksums::checksum_fields;
 use crate::handlers::conditions::{check_all, expected_by};
 use crate::handlers::encryption::{encryption_headers, key_of_source, key_to_write};
 use crate::handlers::errors::not_implemented;
-use crate::handlers::fields::time_of_change;
+use crate::handlers::fields::{text_of, time_of_change};
 use crate::handlers::properties::new_object;
 use crate::policy::actions::Action;
 use crate::store::attributes::Attributes;
@@ -42,12 +42,23 @@ async fn source(
     what: Find,
 ) -> S3Result<(ByPolicy, Object, Option<String>)> {
     let (bucket, key, version) = source_of(source)?;
-    let (call, mut object) = match authorizer
-        .in_source(bucket)
-        .await?
-        .object(&[Action::GetObject], key, version, what)
-        .await
+    let key = authorizer.meant_key(bucket, key.to_owned()).await?;
+    let in_bucket = authorizer.in_source(bucket).await?;
+    let mut found = in_bucket.object(&[Action::GetObject], &key, version, what).await;
+    // Some clients write a space in the header as `+`, and others mean a plus sign by it.
+    let is_missing = found
+        .as_ref()
+        .is_err_and(|failure| [S3ErrorCode::NoSuchKey, S3ErrorCode::NoSuchVersion].contains(failure.code()));
+    if is_missing
+        && let Some(sent) = text_of(headers, "x-amz-copy-source").filter(|sent| sent.contains('+'))
+        && let Ok(with_spaces) = CopySource::parse(&sent.replace('+', "%20"))
     {
+        let key = authorizer
+            .meant_key(bucket, source_of(&with_spaces)?.1.to_owned())
+            .await?;
+        found = in_bucket.object(&[Action::GetObject], &key, version, what).await;
+    }
+    let (call, mut object) = match found {
         // A read of a delete marker fails with `MethodNotAllowed`. That error would mislead here, because the HTTP
         // method of a copy applies to the target.
         Err(failure) if *failure.code() == S3ErrorCode::MethodNotAllowed => {

@@ -95,7 +95,13 @@ pub(crate) async fn delete_objects(
         modified: object.last_modified_time.clone().map(seconds),
         bypass_governance: is_true(&request.headers, BYPASS),
     });
-    let results = delete_each(&authorizer, &bucket, deletions.collect()).await?;
+    let mut deletions = Vec::from_iter(deletions);
+    for deletion in &mut deletions {
+        deletion.key = authorizer
+            .meant_key(&bucket, std::mem::take(&mut deletion.key))
+            .await?;
+    }
+    let results = delete_each(&authorizer, &bucket, deletions).await?;
     let (mut deleted, mut errors) = (Vec::new(), Vec::new());
     for (object, result) in objects.into_iter().zip(results) {
         match result {

@@ -2,6 +2,8 @@
 
 use http::{HeaderMap, Uri};
 use minfs_client::files::time_of;
+use minfs_client::proto::imported::Imported;
+use minfs_client::proto::v1::ObjectVersion;
 use minfs_client::{Moment, Node};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use s3s::dto::{EncodingType, Owner, Timestamp};
@@ -130,4 +132,12 @@ pub(crate) fn last_modified(node: &Node) -> Timestamp {
 /// Returns the time of the change with this stamp.
 pub(crate) fn time_of_change(stamp: u64) -> Timestamp {
     time_of(Moment::of_change(stamp).unix_ms()).into()
+}
+
+/// Returns the `Last-Modified` time of a delete marker.
+pub(crate) fn time_of_marker(marker: &ObjectVersion) -> Timestamp {
+    match Imported::parse(&marker.imported, marker.stored) {
+        Some(record) => time_of(record.modified_ms).into(),
+        None => time_of_change(marker.stored),
+    }
 }

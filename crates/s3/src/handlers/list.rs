@@ -6,8 +6,11 @@ use minfs_client::proto::v1::{FoundObject, Position};
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
+use crate::handlers::authorizer::Authorizer;
 use crate::handlers::call::Call;
+use crate::handlers::extensions::{ListedMetadata, response_with};
 use crate::handlers::fields::{Encoding, key_of_marker, last_modified, limit, owner, parameters_of};
+use crate::policy::actions::Action;
 use crate::store::attributes::{Attributes, etag_of};
 use crate::store::list::{self, ListParameters};
 use crate::store::objects::size_of_object;
@@ -47,6 +50,7 @@ async fn listed(
     wanted: &ListParameters,
     encoding: Encoding,
     with_owner: bool,
+    mut metadata: Option<&mut ListedMetadata<'_>>,
 ) -> S3Result<ListedPage> {
     let (found, next) = list::list(&call.session, bucket, wanted).await?;
     let owners = match with_owner {
@@ -55,6 +59,9 @@ async fn listed(
     };
     let (mut objects, mut prefixes) = (Vec::new(), Vec::new());
     for FoundObject { key, node, .. } in found {
+        if let Some((metadata, node)) = metadata.as_mut().zip(node.as_ref()) {
+            metadata.add(&key, None, &Attributes::of(node));
+        }
         let key = Some(encoding.of(key));
         let Some(node) = node else {
             prefixes.push(CommonPrefix { prefix: key });
@@ -99,7 +106,7 @@ pub(crate) async fn list_objects(
         ..ListParameters::default()
     };
     wanted.begin_behind(key_of_marker(input.marker.as_ref()).as_ref());
-    let listed = listed(call, &input.bucket, &wanted, encoding, true).await?;
+    let listed = listed(call, &input.bucket, &wanted, encoding, true, None).await?;
     Ok(S3Response::new(ListObjectsOutput {
         name: Some(input.bucket),
         prefix: Some(encoding.of(wanted.prefix)),
@@ -119,10 +126,11 @@ pub(crate) async fn list_objects(
 }
 
 pub(crate) async fn list_objects_v2(
-    call: &Call,
+    authorizer: Authorizer,
     request: S3Request<ListObjectsV2Input>,
 ) -> S3Result<S3Response<ListObjectsV2Output>> {
     let input = request.input;
+    let call = &authorizer.allow(Action::ListBucket, &input.bucket, None).await?;
     let encoding = Encoding::new(input.encoding_type.as_ref())?;
     let mut wanted = ListParameters {
         prefix: input.prefix.clone().unwrap_or_default(),
@@ -137,9 +145,19 @@ pub(crate) async fn list_objects_v2(
         None => wanted.begin_behind(input.start_after.as_ref()),
     }
     let with_owner = input.fetch_owner.unwrap_or(false);
-    let listed = listed(call, &input.bucket, &wanted, encoding, with_owner).await?;
+    let mut metadata = ListedMetadata::new(&authorizer, call, &input.bucket, &mut wanted).await?;
+    let listed = listed(
+        call,
+        &input.bucket,
+        &wanted,
+        encoding,
+        with_owner,
+        metadata.as_mut(),
+    )
+    .await?;
+    let more = metadata.map(|metadata| metadata.elements("</Contents>"));
     let count = listed.objects.len() + listed.prefixes.len();
-    Ok(S3Response::new(ListObjectsV2Output {
+    let output = ListObjectsV2Output {
         name: Some(input.bucket),
         prefix: Some(encoding.of(wanted.prefix)),
         max_keys: Some(wanted.limit),
@@ -158,7 +176,8 @@ pub(crate) async fn list_objects_v2(
         encoding_type: input.encoding_type,
         start_after: input.start_after.map(|text| encoding.of(text)),
         request_charged: None,
-    }))
+    };
+    Ok(response_with(output, more))
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ const MODES: [(RetentionMode, &str); 2] = [
 const NO_MODE: &str = "the mode is GOVERNANCE or COMPLIANCE";
 const NO_STATUS: &str = "the status of a legal hold is ON or OFF";
 
-fn mode_named(name: &str) -> Option<RetentionMode> {
+pub(crate) fn mode_named(name: &str) -> Option<RetentionMode> {
     MODES
         .into_iter()
         .find(|(_, known)| *known == name)
@@ -152,7 +152,7 @@ pub(crate) async fn get_object_lock_configuration(
     }))
 }
 
-fn default_of(rule: ObjectLockRule) -> S3Result<BucketLock> {
+pub(crate) fn default_of(rule: ObjectLockRule) -> S3Result<BucketLock> {
     let DefaultRetention { mode, days, years } = rule.default_retention.unwrap_or_default();
     let mode = mode.and_then(|mode| mode_named(mode.as_str()));
     let mode = mode.ok_or_else(|| s3_error!(MalformedXML, "{NO_MODE}"))?.into();

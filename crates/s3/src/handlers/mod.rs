@@ -13,22 +13,23 @@
 //! 7. `content`: the content that a client uploads
 //! 8. `encryption`: server-side encryption, of objects and of buckets
 //! 9. `authorizer`: the only module that applies policies and ACLs to the caller of a request
-//! 10. `acl`: access control lists
-//! 11. `policy`: bucket policies, the public access block and ownership controls
-//! 12. `lock`: object lock
-//! 13. `tags`: tags of objects and buckets
-//! 14. `properties`: the headers and metadata of an object
-//! 15. `read`: gets objects
-//! 16. `rename`: renames objects
-//! 17. `write`: puts objects
-//! 18. `copy`: copies objects and parts
-//! 19. `delete`: deletes objects and versions
-//! 20. `list`: lists objects
-//! 21. `versions`: lists versions
-//! 22. `multipart`: multipart uploads
-//! 23. `buckets`: buckets and their versioning
-//! 24. `configuration`: CORS rules and lifecycle rules
-//! 25. `notifications`: the rules that select which events a bucket sends
+//! 10. `extensions`: the elements that MinIO adds to responses
+//! 11. `acl`: access control lists
+//! 12. `policy`: bucket policies, the public access block and ownership controls
+//! 13. `lock`: object lock
+//! 14. `tags`: tags of objects and buckets
+//! 15. `properties`: the headers and metadata of an object
+//! 16. `read`: gets objects
+//! 17. `rename`: renames objects
+//! 18. `write`: puts objects
+//! 19. `copy`: copies objects and parts
+//! 20. `delete`: deletes objects and versions
+//! 21. `list`: lists objects
+//! 22. `versions`: lists versions
+//! 23. `multipart`: multipart uploads
+//! 24. `buckets`: buckets and their versioning
+//! 25. `configuration`: CORS rules and lifecycle rules
+//! 26. `notifications`: the rules that select which events a bucket sends
 
 pub(crate) mod acl;
 pub(crate) mod authorizer;
@@ -42,6 +43,7 @@ pub(crate) mod copy;
 pub(crate) mod delete;
 pub(crate) mod encryption;
 pub(crate) mod errors;
+pub(crate) mod extensions;
 pub(crate) mod facts;
 pub(crate) mod fields;
 pub(crate) mod list;

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use s3s::dto::Metadata;
 use s3s::{S3Result, s3_error};
@@ -16,6 +18,7 @@ use crate::handlers::tags::tags_of_header;
 use crate::policy::access::Ownership;
 use crate::policy::acl::Acl;
 use crate::policy::actions::Action;
+use crate::policy::quirks::Quirk;
 use crate::store::attributes::{Attributes, MAX_METADATA};
 use crate::store::lock::{self, Lock};
 
@@ -36,7 +39,7 @@ const NO_TYPE: &str = "binary/octet-stream";
 
 /// The accepted storage classes. MinFS stores all of them in the same way. The archive classes are rejected, because a
 /// client expects that an archived object must be restored before it can be read.
-const STORAGE_CLASSES: [&str; 6] = [
+pub(crate) const STORAGE_CLASSES: [&str; 6] = [
     "STANDARD",
     "REDUCED_REDUNDANCY",
     "STANDARD_IA",
@@ -54,7 +57,14 @@ pub(crate) async fn new_object(
     headers: &HeaderMap,
     metadata: Option<Metadata>,
 ) -> S3Result<(Call, Attributes, Lock)> {
-    let (acl, lock, tags) = (acl_in(headers)?, lock_in(headers)?, tags_of_header(headers)?);
+    let in_bucket = authorizer.in_bucket(bucket).await?;
+    let acl = if in_bucket.has(Quirk::IgnoreAcls) {
+        None
+    } else {
+        acl_in(headers)?
+    };
+    let lock = lock_in(headers)?;
+    let tags = tags_of_header(headers)?;
     let actions = [
         (Action::PutObject, true),
         (Action::PutObjectAcl, acl.as_ref().is_some_and(Acl::names_others)),
@@ -65,11 +75,7 @@ pub(crate) async fn new_object(
     let actions = actions
         .into_iter()
         .filter_map(|(action, is_needed)| is_needed.then_some((action, Some(key))));
-    let call = authorizer
-        .in_bucket(bucket)
-        .await?
-        .allow(&Vec::from_iter(actions))
-        .await?;
+    let call = in_bucket.allow(&Vec::from_iter(actions)).await?;
     let mut attributes = Attributes {
         headers: stored_headers(headers)?,
         metadata: metadata_of(metadata)?,
@@ -125,6 +131,23 @@ fn stored_headers(headers: &HeaderMap) -> S3Result<BTreeMap<String, String>> {
 fn without_chunks(encoding: &str) -> Option<String> {
     let others = Vec::from_iter(encoding.split(',').filter(|name| name.trim() != "aws-chunked"));
     Some(others.join(",").trim().to_owned()).filter(|others| !others.is_empty())
+}
+
+/// Encodes once more each metadata value that is an encoded word (RFC 2047) in a character set other than UTF-8. s3s
+/// would refuse such a value, and this way it is stored as it was sent.
+pub(crate) fn protect_encoded_words(headers: &mut HeaderMap) {
+    for (name, value) in headers {
+        let charset = value
+            .as_bytes()
+            .strip_prefix(b"=?")
+            .and_then(|rest| rest.split(|byte| *byte == b'?').next());
+        if charset.is_some_and(|charset| !charset.eq_ignore_ascii_case(b"utf-8"))
+            && name.as_str().starts_with("x-amz-meta-")
+            && let Ok(encoded) = format!("=?UTF-8?B?{}?=", BASE64_STANDARD.encode(&value)).parse()
+        {
+            *value = encoded;
+        }
+    }
 }
 
 /// Returns the user metadata. Fails if its names and values exceed `MAX_METADATA` bytes.

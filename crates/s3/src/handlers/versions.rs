@@ -4,18 +4,23 @@ use minfs_client::proto::object_keys::version_id;
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
-use crate::handlers::call::Call;
-use crate::handlers::fields::{Encoding, key_of_marker, last_modified, limit, owner, time_of_change};
+use crate::handlers::authorizer::Authorizer;
+use crate::handlers::extensions::{ListedMetadata, response_with};
+use crate::handlers::fields::{Encoding, key_of_marker, last_modified, limit, owner, time_of_marker};
+use crate::policy::actions::Action;
 use crate::store::attributes::{Attributes, etag_of};
 use crate::store::list::{self, ListParameters};
 use crate::store::objects::size_of_object;
 use crate::store::versions;
 
 pub(crate) async fn list_object_versions(
-    call: &Call,
+    authorizer: Authorizer,
     request: S3Request<ListObjectVersionsInput>,
 ) -> S3Result<S3Response<ListObjectVersionsOutput>> {
     let input = request.input;
+    let call = &authorizer
+        .allow(Action::ListBucketVersions, &input.bucket, None)
+        .await?;
     let encoding = Encoding::new(input.encoding_type.as_ref())?;
     let mut wanted = ListParameters {
         prefix: input.prefix.clone().unwrap_or_default(),
@@ -32,6 +37,7 @@ pub(crate) async fn list_object_versions(
             "a version-id marker needs a key marker"
         ));
     }
+    let mut metadata = ListedMetadata::new(&authorizer, call, &input.bucket, &mut wanted).await?;
     let (page, next) =
         versions::page_of_versions(&call.session, &input.bucket, wanted.clone(), behind).await?;
     let owners = call.owners(&input.bucket).await?;
@@ -65,6 +71,10 @@ pub(crate) async fn list_object_versions(
     };
     let (mut objects, mut markers, mut prefixes) = (Vec::new(), Vec::new(), Vec::new());
     for version in page {
+        if let Some((metadata, node)) = metadata.as_mut().zip(version.node.as_ref()) {
+            metadata.add(&version.key, Some(&version.id), &Attributes::of(node));
+        }
+        let marked_at = time_of_marker(&version);
         let (key, id) = (encoding.of(version.key), version.id);
         if id.is_empty() {
             prefixes.push(CommonPrefix { prefix: Some(key) });
@@ -89,7 +99,7 @@ pub(crate) async fn list_object_versions(
             None => markers.push(DeleteMarkerEntry {
                 is_latest: Some(version.is_latest),
                 key: Some(key.clone()),
-                last_modified: Some(time_of_change(version.stored)),
+                last_modified: Some(marked_at),
                 owner: Some(owner(&owners.of_bucket())),
                 version_id: Some(id),
             }),
@@ -98,5 +108,8 @@ pub(crate) async fn list_object_versions(
     output.versions = Some(objects);
     output.delete_markers = Some(markers);
     output.common_prefixes = Some(prefixes);
-    Ok(S3Response::new(output))
+    Ok(response_with(
+        output,
+        metadata.map(|metadata| metadata.elements("</Version>")),
+    ))
 }

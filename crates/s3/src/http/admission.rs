@@ -56,7 +56,7 @@ fn header_in_query(name: &str) -> Option<HeaderName> {
 /// Returns whether a header may change the meaning of a request. The test uses prefixes, so it also covers headers that
 /// S3 adds in the future.
 fn is_meaningful(header: &str) -> bool {
-    header.starts_with("x-amz-") || header.starts_with("if-")
+    header.starts_with("x-amz-") || header.starts_with("x-minio-") || header.starts_with("if-")
 }
 
 /// Copies the headers that a presigned URL carries in its query into `headers`. This must happen before the signature
@@ -151,7 +151,10 @@ pub(crate) fn check_query(operation: &Operation, uri: &Uri) -> S3Result<()> {
         // AWS reserves the prefix `x-` for its users' own parameters, and all parameters of AWS begin with a letter. So
         // these names cannot mean anything in S3.
         let is_free = name.starts_with("x-") || !name.starts_with(|first: char| first.is_ascii_alphabetic());
+        // Bun adds this parameter to a presigned put, whose answer has no content for it to describe.
+        let is_for_answer = operation.name == "PutObject" && name.starts_with("response-");
         let is_harmless = is_free
+            || is_for_answer
             || is_of_signature(&name)
             || header_in_query(&name).is_some()
             || operation.method.is_safe() && is_cache_buster(&name, &value);
@@ -204,7 +207,10 @@ pub(crate) fn check_headers(operation: &Operation, headers: &HeaderMap) -> S3Res
             .chain([&HARMLESS_HEADERS, &operation.selectors]);
         let is_known = lists.any(|list| has(list, name, value))
             || operation.method.is_safe() && CACHE_CONDITIONS.contains(&name);
-        if !is_known {
+        // MinIO unpacks an archive that is uploaded with this header.
+        let asks_to_unpack =
+            name == "x-amz-meta-snowball-auto-extract" && value.eq_ignore_ascii_case(b"true");
+        if !is_known || asks_to_unpack {
             return Err(not_understood(operation, "header", name));
         }
         let text = String::from_utf8_lossy(value);

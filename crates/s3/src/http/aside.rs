@@ -22,7 +22,8 @@ use crate::http::caller::Caller;
 use crate::http::chunks;
 use crate::memory::Memory;
 
-const SHA256: &str = "x-amz-content-sha256";
+pub(crate) const SHA256: &str = "x-amz-content-sha256";
+pub(crate) const SHA256_OF_NOTHING: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 const DECODED_LENGTH: &str = "x-amz-decoded-content-length";
 
 /// Returns whether the `x-amz-content-sha256` header announces content in the `aws-chunked` encoding.

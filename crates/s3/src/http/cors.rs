@@ -10,6 +10,7 @@ use s3s::{HttpResponse, S3ErrorCode, S3Result};
 use crate::handlers::errors::error;
 use crate::http::gateway::Gateway;
 use crate::http::host::bucket_of;
+use crate::policy::quirks::Quirk;
 use crate::store::settings::{Cors, CorsRule};
 
 /// The maximum number of headers that a preflight request can ask about. A real request cannot have more headers, and
@@ -114,6 +115,10 @@ impl CrossOrigin {
             return false;
         };
         let headers = self.headers.as_deref().unwrap_or_default();
+        if bucket.cors.is_none() && bucket.access.stored.has(Quirk::AllowAnyOrigin) {
+            self.describe(&self.rule_of_minio(answer), answer);
+            return true;
+        }
         let rule = bucket
             .cors
             .as_ref()
@@ -123,12 +128,29 @@ impl CrossOrigin {
             set(answer, header::VARY, "Origin");
         }
         if let Some(rule) = rule {
-            describe(rule, &self.origin, answer);
-            if let Some(headers) = &self.headers {
-                set(answer, header::ACCESS_CONTROL_ALLOW_HEADERS, headers);
-            }
+            self.describe(rule, answer);
         }
         rule.is_some()
+    }
+
+    fn describe(&self, rule: &CorsRule, answer: &mut HeaderMap) {
+        describe(rule, &self.origin, answer);
+        if let Some(headers) = &self.headers {
+            set(answer, header::ACCESS_CONTROL_ALLOW_HEADERS, headers);
+        }
+    }
+
+    /// Returns a rule that allows this request, and lets the page read all headers of `answer`.
+    fn rule_of_minio(&self, answer: &HeaderMap) -> CorsRule {
+        let exposed = answer
+            .keys()
+            .map(HeaderName::as_str)
+            .chain(["date", "x-amz-request-id"]);
+        CorsRule {
+            allowed_methods: vec![self.method.clone()],
+            expose_headers: Some(exposed.map(str::to_owned).collect()),
+            ..CorsRule::default()
+        }
     }
 }
 

@@ -109,13 +109,18 @@ impl Handlers {
 
 /// Generates the routing to the handlers. For an entry with `if ACTION`, the action is authorized before the handler
 /// runs: on the bucket, or with `at key` on the object's key. All other handlers authorize their requests themselves.
+/// `[key]` marks an input that names an object.
 macro_rules! requests {
-    ($($module:ident::$name:ident: $input:ident => $output:ident $(if $action:ident $(at $key:ident)?)?,)*) => {
+    ($($module:ident::$name:ident: $input:ident $([$named:ident])? => $output:ident $(if $action:ident $(at $key:ident)?)?,)*) => {
         #[async_trait::async_trait]
         impl S3 for Handlers {
             $(
                 async fn $name(&self, mut request: S3Request<$input>) -> S3Result<S3Response<$output>> {
                     let caller = self.begin(&mut request, stringify!($input))?;
+                    $(
+                        let named = std::mem::take(&mut request.input.$named);
+                        request.input.$named = caller.meant_key(&request.input.bucket, named).await?;
+                    )?
                     $(
                         let key = None$(.or(Some(request.input.$key.as_str())))?;
                         let caller = &caller.allow(Action::$action, &request.input.bucket, key).await?;
@@ -129,9 +134,9 @@ macro_rules! requests {
 
 requests! {
     acl::get_bucket_acl: GetBucketAclInput => GetBucketAclOutput if GetBucketAcl,
-    acl::get_object_acl: GetObjectAclInput => GetObjectAclOutput,
+    acl::get_object_acl: GetObjectAclInput[key] => GetObjectAclOutput,
     acl::put_bucket_acl: PutBucketAclInput => PutBucketAclOutput if PutBucketAcl,
-    acl::put_object_acl: PutObjectAclInput => PutObjectAclOutput,
+    acl::put_object_acl: PutObjectAclInput[key] => PutObjectAclOutput,
     buckets::create_bucket: CreateBucketInput => CreateBucketOutput,
     buckets::delete_bucket: DeleteBucketInput => DeleteBucketOutput if DeleteBucket,
     buckets::get_bucket_location: GetBucketLocationInput => GetBucketLocationOutput if GetBucketLocation,
@@ -147,27 +152,27 @@ requests! {
     configuration::get_bucket_website: GetBucketWebsiteInput => GetBucketWebsiteOutput if GetBucketWebsite,
     configuration::put_bucket_cors: PutBucketCorsInput => PutBucketCorsOutput if PutBucketCORS,
     configuration::put_bucket_lifecycle_configuration: PutBucketLifecycleConfigurationInput => PutBucketLifecycleConfigurationOutput if PutLifecycleConfiguration,
-    copy::copy_object: CopyObjectInput => CopyObjectOutput,
-    copy::upload_part_copy: UploadPartCopyInput => UploadPartCopyOutput,
-    delete::delete_object: DeleteObjectInput => DeleteObjectOutput,
+    copy::copy_object: CopyObjectInput[key] => CopyObjectOutput,
+    copy::upload_part_copy: UploadPartCopyInput[key] => UploadPartCopyOutput,
+    delete::delete_object: DeleteObjectInput[key] => DeleteObjectOutput,
     delete::delete_objects: DeleteObjectsInput => DeleteObjectsOutput,
     encryption::delete_bucket_encryption: DeleteBucketEncryptionInput => DeleteBucketEncryptionOutput if PutEncryptionConfiguration,
     encryption::get_bucket_encryption: GetBucketEncryptionInput => GetBucketEncryptionOutput if GetEncryptionConfiguration,
     encryption::put_bucket_encryption: PutBucketEncryptionInput => PutBucketEncryptionOutput if PutEncryptionConfiguration,
     list::list_objects: ListObjectsInput => ListObjectsOutput if ListBucket,
-    list::list_objects_v2: ListObjectsV2Input => ListObjectsV2Output if ListBucket,
-    lock::get_object_legal_hold: GetObjectLegalHoldInput => GetObjectLegalHoldOutput,
+    list::list_objects_v2: ListObjectsV2Input => ListObjectsV2Output,
+    lock::get_object_legal_hold: GetObjectLegalHoldInput[key] => GetObjectLegalHoldOutput,
     lock::get_object_lock_configuration: GetObjectLockConfigurationInput => GetObjectLockConfigurationOutput if GetBucketObjectLockConfiguration,
-    lock::get_object_retention: GetObjectRetentionInput => GetObjectRetentionOutput,
-    lock::put_object_legal_hold: PutObjectLegalHoldInput => PutObjectLegalHoldOutput,
+    lock::get_object_retention: GetObjectRetentionInput[key] => GetObjectRetentionOutput,
+    lock::put_object_legal_hold: PutObjectLegalHoldInput[key] => PutObjectLegalHoldOutput,
     lock::put_object_lock_configuration: PutObjectLockConfigurationInput => PutObjectLockConfigurationOutput if PutBucketObjectLockConfiguration,
-    lock::put_object_retention: PutObjectRetentionInput => PutObjectRetentionOutput,
-    multipart::abort_multipart_upload: AbortMultipartUploadInput => AbortMultipartUploadOutput if AbortMultipartUpload at key,
-    multipart::complete_multipart_upload: CompleteMultipartUploadInput => CompleteMultipartUploadOutput if PutObject at key,
-    multipart::create_multipart_upload: CreateMultipartUploadInput => CreateMultipartUploadOutput,
+    lock::put_object_retention: PutObjectRetentionInput[key] => PutObjectRetentionOutput,
+    multipart::abort_multipart_upload: AbortMultipartUploadInput[key] => AbortMultipartUploadOutput if AbortMultipartUpload at key,
+    multipart::complete_multipart_upload: CompleteMultipartUploadInput[key] => CompleteMultipartUploadOutput if PutObject at key,
+    multipart::create_multipart_upload: CreateMultipartUploadInput[key] => CreateMultipartUploadOutput,
     multipart::list_multipart_uploads: ListMultipartUploadsInput => ListMultipartUploadsOutput if ListBucketMultipartUploads,
-    multipart::list_parts: ListPartsInput => ListPartsOutput if ListMultipartUploadParts at key,
-    multipart::upload_part: UploadPartInput => UploadPartOutput if PutObject at key,
+    multipart::list_parts: ListPartsInput[key] => ListPartsOutput if ListMultipartUploadParts at key,
+    multipart::upload_part: UploadPartInput[key] => UploadPartOutput if PutObject at key,
     notifications::get_bucket_notification_configuration: GetBucketNotificationConfigurationInput => GetBucketNotificationConfigurationOutput if GetBucketNotification,
     notifications::put_bucket_notification_configuration: PutBucketNotificationConfigurationInput => PutBucketNotificationConfigurationOutput if PutBucketNotification,
     policy::delete_bucket_ownership_controls: DeleteBucketOwnershipControlsInput => DeleteBucketOwnershipControlsOutput if PutBucketOwnershipControls,
@@ -180,15 +185,15 @@ requests! {
     policy::put_bucket_ownership_controls: PutBucketOwnershipControlsInput => PutBucketOwnershipControlsOutput if PutBucketOwnershipControls,
     policy::put_bucket_policy: PutBucketPolicyInput => PutBucketPolicyOutput if PutBucketPolicy,
     policy::put_public_access_block: PutPublicAccessBlockInput => PutPublicAccessBlockOutput if PutBucketPublicAccessBlock,
-    read::get_object: GetObjectInput => GetObjectOutput,
-    read::get_object_attributes: GetObjectAttributesInput => GetObjectAttributesOutput,
-    read::head_object: HeadObjectInput => HeadObjectOutput,
+    read::get_object: GetObjectInput[key] => GetObjectOutput,
+    read::get_object_attributes: GetObjectAttributesInput[key] => GetObjectAttributesOutput,
+    read::head_object: HeadObjectInput[key] => HeadObjectOutput,
     tags::delete_bucket_tagging: DeleteBucketTaggingInput => DeleteBucketTaggingOutput if PutBucketTagging,
-    tags::delete_object_tagging: DeleteObjectTaggingInput => DeleteObjectTaggingOutput,
+    tags::delete_object_tagging: DeleteObjectTaggingInput[key] => DeleteObjectTaggingOutput,
     tags::get_bucket_tagging: GetBucketTaggingInput => GetBucketTaggingOutput if GetBucketTagging,
-    tags::get_object_tagging: GetObjectTaggingInput => GetObjectTaggingOutput,
+    tags::get_object_tagging: GetObjectTaggingInput[key] => GetObjectTaggingOutput,
     tags::put_bucket_tagging: PutBucketTaggingInput => PutBucketTaggingOutput if PutBucketTagging,
-    tags::put_object_tagging: PutObjectTaggingInput => PutObjectTaggingOutput,
-    versions::list_object_versions: ListObjectVersionsInput => ListObjectVersionsOutput if ListBucketVersions,
-    write::put_object: PutObjectInput => PutObjectOutput,
+    tags::put_object_tagging: PutObjectTaggingInput[key] => PutObjectTaggingOutput,
+    versions::list_object_versions: ListObjectVersionsInput => ListObjectVersionsOutput,
+    write::put_object: PutObjectInput[key] => PutObjectOutput,
 }

@@ -9,6 +9,7 @@ use s3s::validation::NameValidation;
 use s3s::{Body, HttpResponse, S3Result};
 
 use crate::http::operations::Level;
+use crate::http::regions::unusual_region;
 use crate::settings::Settings;
 
 /// The domains of this gateway. Each bucket can be addressed as a subdomain of them.
@@ -81,13 +82,18 @@ pub(crate) fn is_virtual_host(headers: &HeaderMap, settings: &Settings) -> bool 
     host.is_some_and(|host| bucket_in(host, &settings.domains).is_some())
 }
 
-/// Returns an error response that names the correct region, if the request is signed for a region with upper-case
-/// letters, which is invalid. s3cmd sends such a request first, and then signs again for the region in the response.
+/// Returns an error response that names the gateway's region, if the request has signed chunks for a region that s3s
+/// refuses. `regions` cannot sign such a request again, because the signatures of its chunks depend on the region, too.
 pub(crate) fn other_region<B>(request: &Request<B>, settings: &Settings) -> Option<HttpResponse> {
     let signed = request.headers().get(header::AUTHORIZATION)?.to_str().ok()?;
     let (_, credential) = signed.split_once("Credential=")?;
-    let region = credential.split(',').next()?.rsplit('/').nth(2)?;
-    if !region.bytes().any(|byte| byte.is_ascii_uppercase()) {
+    unusual_region(credential)?;
+    if !request
+        .headers()
+        .get("x-amz-content-sha256")?
+        .as_bytes()
+        .starts_with(b"STREAMING-AWS4")
+    {
         return None;
     }
     let right = &settings.region;
@@ -107,10 +113,11 @@ mod tests {
     fn a_region_that_cannot_be_is_corrected() {
         let told = |region| {
             let signed = format!(
-                "AWS4-HMAC-SHA256 Credential=a/b/20260101/{region}/s3/aws4_request, SignedHeaders=host"
+                "AWS4-HMAC-SHA256 Credential=a/20260101/{region}/s3/aws4_request, SignedHeaders=host"
             );
             let request = Request::get("/")
                 .header(header::AUTHORIZATION, signed)
+                .header("x-amz-content-sha256", "STREAMING-AWS4-HMAC-SHA256-PAYLOAD")
                 .body(())
                 .unwrap();
             other_region(&request, &Settings::default()).map(|answer| answer.status())

@@ -9,23 +9,25 @@
 //! 2. `peer`: finds the client's address, also behind proxies
 //! 3. `signature`: checks what a signature covers, and whether it has expired
 //! 4. `signature_v2`: verifies signatures of version 2 in constant time
-//! 5. `chunks`: handles content in the `aws-chunked` encoding
-//! 6. `aside`: handles content that s3s cannot verify or decode
-//! 7. `guard`: slows down clients that guess secret keys
-//! 8. `operations`: the table of the supported operations, with their parameters and headers
-//! 9. `admission`: refuses unsupported query parameters and headers
-//! 10. `xml`: refuses unsupported XML elements, and keeps responses well-formed
-//! 11. `host`: finds the bucket in a host name
-//! 12. `gateway`: the state that all connections share
-//! 13. `cors`: cross-origin requests
-//! 14. `dispatch`: routes each request to its handler
-//! 15. `form`: uploads through browser forms
-//! 16. `service`: takes a request from the signature check to the handler
-//! 17. `answers`: adds messages and request ids to error responses
-//! 18. `unread`: deals with the unread body of a refused request
-//! 19. `monitoring`: metrics and the readiness check
-//! 20. `sts`: exchanges a single sign-on token for temporary keys
-//! 21. `server`: the listening ports, and the limits of their connections
+//! 5. `regions`: accepts signatures for regions whose names s3s refuses
+//! 6. `chunks`: handles content in the `aws-chunked` encoding
+//! 7. `aside`: handles content that s3s cannot verify or decode
+//! 8. `guard`: slows down clients that guess secret keys
+//! 9. `operations`: the table of the supported operations, with their parameters and headers
+//! 10. `admission`: refuses unsupported query parameters and headers
+//! 11. `xml`: refuses unsupported XML elements, and keeps responses well-formed
+//! 12. `host`: finds the bucket in a host name
+//! 13. `gateway`: the state that all connections share
+//! 14. `cors`: cross-origin requests
+//! 15. `dispatch`: routes each request to its handler
+//! 16. `form`: uploads through browser forms
+//! 17. `service`: takes a request from the signature check to the handler
+//! 18. `answers`: adds messages and request ids to error responses
+//! 19. `unread`: deals with the unread body of a refused request
+//! 20. `monitoring`: metrics and the readiness check
+//! 21. `minio`: the health checks and the admin API of MinIO
+//! 22. `sts`: exchanges a single sign-on token for temporary keys
+//! 23. `server`: the listening ports, and the limits of their connections
 
 mod admission;
 mod answers;
@@ -38,9 +40,11 @@ pub(crate) mod form;
 pub(crate) mod gateway;
 pub(crate) mod guard;
 mod host;
+mod minio;
 mod monitoring;
 pub(crate) mod operations;
 mod peer;
+mod regions;
 pub(crate) mod server;
 mod service;
 mod signature;

@@ -95,6 +95,17 @@ impl Drop for Counted<'_> {
     }
 }
 
+/// Checks readiness with one linearizable read. That read succeeds only with a leader, a majority, and a certificate that
+/// the cluster accepts.
+pub(crate) async fn check_ready(gateway: &Gateway) -> Result<(), String> {
+    let client = gateway.store.own_session().client().with_timeout(READY_WITHIN);
+    client.options().tls.check_expiry()?;
+    match client.stat(gateway.settings.root.as_str()).await {
+        Ok(_) | Err(Error::NotFound(_)) => Ok(()),
+        Err(failure) => Err(failure.to_string()),
+    }
+}
+
 /// Supplies the metrics and the readiness of a gateway to its monitoring port.
 pub(crate) struct Monitor {
     pub(crate) gateway: Arc<Gateway>,
@@ -109,22 +120,8 @@ impl Monitored for Monitor {
         self.gateway.tls.https().own.is_none()
     }
 
-    /// Checks readiness with one linearizable read. That read succeeds only with a leader, a majority, and a
-    /// certificate that the cluster accepts.
     fn check_ready(&self) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async {
-            let client = self
-                .gateway
-                .store
-                .own_session()
-                .client()
-                .with_timeout(READY_WITHIN);
-            client.options().tls.check_expiry()?;
-            match client.stat(self.gateway.settings.root.as_str()).await {
-                Ok(_) | Err(Error::NotFound(_)) => Ok(()),
-                Err(failure) => Err(failure.to_string()),
-            }
-        })
+        Box::pin(check_ready(&self.gateway))
     }
 
     fn metrics(&self) -> BoxFuture<'_, Registry> {

@@ -63,6 +63,9 @@ pub(crate) const HARMLESS_HEADERS: &[&str] = &[
     "x-amz-request-payer",
     "x-amz-server-side-encryption-bucket-key-enabled=false",
     "x-amz-storage-class=STANDARD",
+    "x-minio-extract=false",
+    "x-minio-force-create=false",
+    "x-minio-force-delete=false",
     // These headers matter only to the operations that implement them. Other operations can safely ignore them.
     "x-amz-checksum-mode",
     "x-amz-expected-bucket-owner",
@@ -75,8 +78,15 @@ pub(crate) const HARMLESS_HEADERS: &[&str] = &[
 pub(crate) const CACHE_CONDITIONS: &[&str] = &["if-modified-since", "if-none-match", "if-range"];
 
 /// The query parameters that change which resource a request addresses. A read that does not support one of them must
-/// refuse it, instead of ignoring it as a cache buster.
-pub(crate) const ADDRESSING: &[&str] = &["list-type", "partNumber", "uploadId", "versionId"];
+/// refuse it, instead of ignoring it as a cache buster. The first two are extensions of MinIO.
+pub(crate) const ADDRESSING: &[&str] = &[
+    "events",
+    "lambdaArn",
+    "list-type",
+    "partNumber",
+    "uploadId",
+    "versionId",
+];
 
 const READ_CONDITIONS: &[&str] = &["if-match", "if-unmodified-since"];
 const WRITE_CONDITIONS: &[&str] = &["if-match", "if-none-match"];
@@ -204,7 +214,7 @@ const ACL_ELEMENTS: &[&str] = &[
     "Owner/ID",
 ];
 
-const CORS_ELEMENTS: &[&str] = &[
+pub(crate) const CORS_ELEMENTS: &[&str] = &[
     "CORSRule/AllowedHeader",
     "CORSRule/AllowedMethod",
     "CORSRule/AllowedOrigin",
@@ -217,6 +227,7 @@ pub(crate) const LIFECYCLE_ELEMENTS: &[&str] = &[
     "Rule/AbortIncompleteMultipartUpload/DaysAfterInitiation#",
     "Rule/Expiration/Date",
     "Rule/Expiration/Days#",
+    "Rule/Expiration/ExpiredObjectAllVersions",
     "Rule/Expiration/ExpiredObjectDeleteMarker",
     "Rule/Filter/And/ObjectSizeGreaterThan#",
     "Rule/Filter/And/ObjectSizeLessThan#",

@@ -26,6 +26,7 @@ use crate::http::cors::{CrossOrigin, preflight};
 use crate::http::form::is_form;
 use crate::http::gateway::Gateway;
 use crate::http::host::{level_of, other_region};
+use crate::http::minio;
 use crate::http::monitoring::{Monitor, PORT, Requests};
 use crate::http::peer::peer_of;
 use crate::http::service::Service;
@@ -153,6 +154,10 @@ impl Handler {
     async fn answer(&self, request: Request<Body>) -> HttpResponse {
         let Server { gateway, service, .. } = &*self.server;
         let (guard, connection, address) = (&gateway.guard, &self.connection, self.connection.address());
+        if let Some(answer) = minio::answer(request.method(), request.uri(), request.headers(), gateway).await
+        {
+            return answer;
+        }
         if !connection.is_verified()
             && let Err(failure) = guard.admit(address).await
         {

@@ -16,10 +16,12 @@ use s3s::{Body, HttpResponse, S3Request, S3Response, S3Result, s3_error};
 
 use crate::handlers::authorizer::not_public;
 use crate::handlers::call::Trailers;
+use crate::handlers::configuration::parse_lifecycle;
 use crate::handlers::content::{Announced, whole_body};
 use crate::handlers::encryption::BLOCKED_TYPES;
+use crate::handlers::extensions::MoreElements;
 use crate::handlers::fields::text_of;
-use crate::handlers::properties::STORED_HEADERS;
+use crate::handlers::properties::{STORED_HEADERS, protect_encoded_words};
 use crate::http::admission::{add_headers_of_query, admit, is_of_signature};
 use crate::http::caller::Caller;
 use crate::http::dispatch::{Admitted, NoHandlers, answer_of, dispatcher};
@@ -29,7 +31,7 @@ use crate::http::host::{bucket_of, is_virtual_host, level_of};
 use crate::http::operations::{Level, Operation};
 use crate::http::signature::{Signature, check_date};
 use crate::http::signature_v2::{Claim, Verifier};
-use crate::http::{aside, chunks, xml};
+use crate::http::{aside, chunks, regions, xml};
 use crate::memory::Reserved;
 use crate::store::clock::now_ms;
 use crate::store::write::MAX_PUT;
@@ -78,7 +80,16 @@ impl Service {
             &self.gateway.settings,
         );
         let (mut is_aside, mut bucket) = (true, None);
+        // Like MinIO, accept the requests of curl before version 8.1, which signs the hash of empty content and does not
+        // send it. The content of such a request is unsigned.
+        let lacks_hash = matches!(&signature, Signature::V4Header(signed) if !signed.contains(aside::SHA256))
+            && !request.headers().contains_key(aside::SHA256);
         match signature {
+            _ if lacks_hash => {
+                request
+                    .headers_mut()
+                    .insert(aside::SHA256, HeaderValue::from_static(aside::SHA256_OF_NOTHING));
+            }
             Signature::Missing if !request.headers().contains_key(header::AUTHORIZATION) => {
                 bucket = bucket_of(&request, settings);
                 self.gateway
@@ -92,6 +103,13 @@ impl Service {
             }
             Signature::V4Header(_) => is_aside = aside::has_unknown_length(request.body()),
             Signature::Missing | Signature::V2Url | Signature::V4Url(_) => (),
+        }
+        if matches!(signature, Signature::V4Header(_) | Signature::V4Url(_)) {
+            let (mut parts, body) = request.into_parts();
+            if let Some(claim) = regions::Claim::of(&parts) {
+                Box::pin(claim.sign_again(&mut parts, caller)).await?;
+            }
+            request = Request::from_parts(parts, body);
         }
         // With Signature Version 2, some clients sign `/bucket/` but send `/bucket`. If the first check fails, it is
         // repeated with the slash.
@@ -107,6 +125,7 @@ impl Service {
             signature,
             bucket,
             aside: Arc::new(aside),
+            lacks_hash,
         };
         let check = async |request: Request<Body>| {
             let mut s3s = self.gateway.set_up(S3ServiceBuilder::new(NoHandlers), None);
@@ -199,6 +218,8 @@ struct Verified {
     bucket: Option<String>,
     /// The request body, if it was kept away from s3s during the signature check.
     aside: Arc<Mutex<Option<Body>>>,
+    /// Whether the header with the hash of the content was added only for the signature check.
+    lacks_hash: bool,
 }
 
 #[async_trait::async_trait]
@@ -238,10 +259,14 @@ impl S3Route for Verified {
         let mut trailers = trailing_headers.map(|headers| -> Trailers {
             Arc::new(move |name| headers.read(|headers| text_of(headers, name))?)
         });
+        if self.lacks_hash {
+            headers.remove(aside::SHA256);
+        }
         let taken = self.aside.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(taken) = taken {
             (body, trailers) = aside::content_of(taken, &mut headers, &self.caller, &gateway.memory)?;
         }
+        let mut extensions = Extensions::new();
         let _of_body;
         if !operation.elements.is_empty() || operation.is_policy() {
             let mut announced = Announced::new(&headers, trailers.clone());
@@ -253,12 +278,23 @@ impl S3Route for Verified {
         if operation.name == "PutBucketEncryption" {
             headers.insert(BLOCKED_TYPES, xml::take_blocked_types(&mut body));
         }
+        if operation.name == "PutBucketLifecycleConfiguration" {
+            // s3s cannot parse one of MinIO's elements, so the handler gets the rules from here.
+            let text = body.bytes().unwrap_or_default();
+            extensions.insert(parse_lifecycle(&String::from_utf8_lossy(&text))?);
+            body = Body::from(
+                "<LifecycleConfiguration><Rule><Status>Disabled</Status></Rule></LifecycleConfiguration>"
+                    .to_owned(),
+            );
+        }
+        protect_encoded_words(&mut headers);
         let memory = gateway
             .memory
             .work
             .reserve(&user, memory_for(operation, &uri, &headers))
             .await?;
         let mut request = Request::new(body);
+        *request.extensions_mut() = extensions;
         *request.method_mut() = method;
         *request.uri_mut() = without_own_parameters(&uri);
         let own = take_own_headers(&mut headers);
@@ -276,6 +312,11 @@ impl S3Route for Verified {
         });
         let (answer, mut body) = answer_of(dispatcher, request).await?.into_parts();
         let mut headers = answer.headers;
+        if let Some(more) = answer.extensions.get::<MoreElements>() {
+            body = more
+                .added_to(&String::from_utf8_lossy(&body.bytes().unwrap_or_default()))
+                .into();
+        }
         match operation.name {
             _ if answer.status == StatusCode::NOT_MODIFIED => {
                 headers.remove(header::CONTENT_TYPE);

@@ -32,7 +32,7 @@
 //! The trade-off is that these verdicts apply only to S3. In the example, alice can still read the draft through a
 //! mount.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use minfs_client::Node;
 use minfs_client::proto::object_keys::acl_place;
@@ -41,6 +41,7 @@ use serde::{Deserialize, Serialize};
 use super::acl::{Acl, Grantee, ObjectAcl, Permission};
 use super::actions::Action;
 use super::document::{Policy, Question};
+use super::quirks::Quirk;
 
 /// The public access block of a bucket.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,6 +87,8 @@ pub(crate) struct AccessDocument {
     pub(crate) ownership: Option<Ownership>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) encryption: Option<Encryption>,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) like_minio: BTreeSet<Quirk>,
     /// The keys and folders that were made private, each with an increasing number (its epoch). An object ACL at such a
     /// location loses its public grants if it was set in an earlier epoch. So making a folder private does not rewrite
     /// its objects.
@@ -121,7 +124,11 @@ impl AccessDocument {
     }
 
     pub(crate) fn has_acls(&self) -> bool {
-        self.ownership != Some(Ownership::BucketOwnerEnforced)
+        self.ownership != Some(Ownership::BucketOwnerEnforced) && !self.has(Quirk::IgnoreAcls)
+    }
+
+    pub(crate) fn has(&self, quirk: Quirk) -> bool {
+        self.like_minio.contains(&quirk)
     }
 
     pub(crate) fn block(&self) -> Block {
@@ -217,12 +224,13 @@ impl Access {
 
     /// Returns the verdict for one action. `object` is the ACL of the addressed object, if that object was found.
     pub(crate) fn decide(&self, question: &Question<'_>, object: Option<&Acl>) -> Verdict {
-        if self.is_unreadable || self.policy.says(false, question) {
+        let policy_applies = question.user.is_none() || !self.stored.has(Quirk::AnonymousPolicy);
+        if self.is_unreadable || policy_applies && self.policy.says(false, question) {
             return Verdict::Deny;
         }
         let Question { user, action, .. } = *question;
         let by_object = object.zip(Permission::at_object(action));
-        let is_allowed = !self.is_restricted && self.policy.says(true, question)
+        let is_allowed = policy_applies && !self.is_restricted && self.policy.says(true, question)
             || self.bucket_gives(user, action)
             || by_object.is_some_and(|(acl, wanted)| self.gives(acl, user, wanted));
         if is_allowed {

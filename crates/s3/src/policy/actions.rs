@@ -19,7 +19,7 @@ macro_rules! actions {
 
         impl Action {
             /// All actions, each with its name (without `s3:`) and the kind of resource to which it applies.
-            pub(super) const ALL: &[(Action, &str, Subject)] =
+            pub(crate) const ALL: &[(Action, &str, Subject)] =
                 &[$($((Action::$name, stringify!($name), Subject::$subject),)*)*];
 
             /// Returns the right that the MetaServers require for this action.

@@ -10,14 +10,16 @@
 //! 3. `conditions`: the conditions of a statement
 //! 4. `document`: parses and evaluates a bucket policy
 //! 5. `acl`: access control lists
-//! 6. `access`: combines the policy, the ACLs and the public access block into a verdict
+//! 6. `quirks`: the ways in which a bucket can behave as in MinIO
+//! 7. `access`: combines the policy, the ACLs and the public access block into a verdict
 
 pub(crate) mod access;
 pub(crate) mod acl;
 pub(crate) mod actions;
 pub(crate) mod conditions;
 pub(crate) mod document;
-mod pattern;
+pub(crate) mod pattern;
+pub(crate) mod quirks;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests;

@@ -12,20 +12,20 @@ enum Token {
 
 /// A parsed pattern: a sequence of literal characters, wildcards and variables.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Pattern(Vec<Token>);
+pub(crate) struct Pattern(Vec<Token>);
 
 /// Selects which special syntax is recognized when a pattern is parsed.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Syntax {
-    pub(super) wildcards: bool,
+pub(crate) struct Syntax {
+    pub(crate) wildcards: bool,
     /// Whether `${...}` is a variable. Policies of version 2008-10-17 do not support variables.
-    pub(super) variables: bool,
+    pub(crate) variables: bool,
 }
 
 impl Pattern {
     /// # Errors
     /// Fails if `text` contains an unknown or unterminated variable.
-    pub(super) fn new(mut text: &str, syntax: Syntax) -> Result<Self, String> {
+    pub(crate) fn new(mut text: &str, syntax: Syntax) -> Result<Self, String> {
         let mut tokens = Vec::new();
         while let Some(first) = text.chars().next() {
             if let Some(rest) = text.strip_prefix("${").filter(|_| syntax.variables) {
@@ -51,13 +51,13 @@ impl Pattern {
     }
 
     /// Returns whether the pattern is plain text, without wildcards and variables.
-    pub(super) fn is_fixed(&self) -> bool {
+    pub(crate) fn is_fixed(&self) -> bool {
         self.0.iter().all(|token| matches!(token, Token::Char(_)))
     }
 
     /// Returns whether the pattern matches all of `text`. If `user` is `None`, a pattern that contains the user
     /// variable matches nothing.
-    pub(super) fn matches(&self, text: &str, user: Option<&str>) -> bool {
+    pub(crate) fn matches(&self, text: &str, user: Option<&str>) -> bool {
         // `again` is the backtracking point: after a mismatch, the last `*` consumes one more character, and matching
         // resumes there.
         let (mut tokens, mut text, mut again) = (&self.0[..], text, None);

@@ -9,13 +9,16 @@
 //! size.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use minfs_client::proto::imported::{IMPORTED, IMPORTED_MARKER, Imported};
 use minfs_client::proto::object_keys::{ATTRIBUTES, PART_SIZES};
 use minfs_client::{AttributeChange, Kind, Node};
 use serde::{Deserialize, Serialize};
 
+use crate::policy::access::AccessDocument;
 use crate::policy::acl::ObjectAcl;
+use crate::policy::quirks::Quirk;
 use crate::store::checksums::{StoredChecksum, is_checksum_value};
 use crate::store::sealed::{Sealed, Unlocked, plain_size};
 
@@ -68,12 +71,15 @@ pub(crate) struct Attributes {
     /// retry of that rename.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) renamed: Option<String>,
-    /// The version id, if a gateway of release 0.3.0 assigned one. All other versions get their id from the
-    /// MetaServers.
+    /// The version id, if `minfs import` or a gateway of release 0.3.0 assigned one. All other versions get their id from
+    /// the MetaServers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) version: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) content: Option<OfContent>,
+    /// The record to store with a version that is being imported. [`Attributes::of`] leaves it out, so no copy gets it.
+    #[serde(skip)]
+    pub(crate) imported: Option<Vec<u8>>,
 }
 
 /// The S3 attributes of an object, for programs that display them.
@@ -94,6 +100,9 @@ pub struct Described {
     /// The tags of the object.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: BTreeMap<String, String>,
+    /// The ways in which a bucket behaves as in MinIO.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub like_minio: BTreeSet<Quirk>,
 }
 
 impl Described {
@@ -107,12 +116,13 @@ impl Described {
             headers: attributes.headers,
             metadata: attributes.metadata,
             tags: attributes.tags,
+            like_minio: AccessDocument::of(&node.access).unwrap_or_default().like_minio,
         }
     }
 
     /// Returns whether `attribute` is one of the extended attributes from which this type is read.
     pub fn covers(attribute: &str) -> bool {
-        [ATTRIBUTES, PART_SIZES].contains(&attribute)
+        [ATTRIBUTES, PART_SIZES, IMPORTED, IMPORTED_MARKER].contains(&attribute)
     }
 }
 
@@ -264,7 +274,9 @@ impl Attributes {
             }),
             ..Self::default()
         };
+        let record = imported(node).map(|record| (IMPORTED.to_owned(), record.bytes()));
         node.extended = shown.change().set_extended;
+        node.extended.extend(record);
     }
 
     /// Returns the change that stores these attributes, replacing all earlier S3 attributes of the file.
@@ -282,6 +294,10 @@ impl Attributes {
             (content.parts, content.has_packed_parts) = (Vec::new(), true);
         } else {
             change.remove_extended.push(PART_SIZES.to_owned());
+        }
+        if let Some(record) = &self.imported {
+            change.mtime_ms = Imported::parse(record, 0).map(|record| record.modified_ms);
+            change.set_extended.insert(IMPORTED.to_owned(), record.clone());
         }
         match self == &Self::default() {
             true => change.remove_extended.push(ATTRIBUTES.to_owned()),
@@ -376,6 +392,11 @@ pub(crate) fn stored_at(node: &Node) -> u64 {
         0 => node.version,
         stored => stored,
     }
+}
+
+/// Returns where the version `node` has come from, if it was imported.
+pub(crate) fn imported(node: &Node) -> Option<Imported<'_>> {
+    Imported::parse(node.extended.get(IMPORTED)?, stored_at(node))
 }
 
 /// The MD5 of zero bytes, which is the ETag of an empty object.

@@ -179,6 +179,7 @@ fn delete_object(session: &Session, bucket: &str, key: &str, version: Option<u64
         bucket: Some(session.bucket_target(bucket)),
         key: key.to_owned(),
         condition: version.map(|version| Condition { version }),
+        imported: Vec::new(),
     })
 }
 

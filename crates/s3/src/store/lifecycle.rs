@@ -19,7 +19,7 @@ use crate::store::attributes::Attributes;
 use crate::store::clock::{ExpiryClock, now_ms};
 use crate::store::error::{Result, StoreError};
 use crate::store::list::{self, ListParameters};
-use crate::store::objects::{last_modified_ms, size_of_object};
+use crate::store::objects::{arrival_ms, last_modified_ms, size_of_object};
 use crate::store::rules::{DAY_MS, Expiration, Filter, NoncurrentExpiration, Rule};
 use crate::store::session::Session;
 use crate::store::settings::{BucketSettings, Versioning};
@@ -97,7 +97,10 @@ fn rules_of(bucket: &Node) -> Vec<Rule> {
         .get(LIFECYCLE)
         .is_some_and(|value| expires_versions(value));
     valid
-        .filter(|rule| rule.is_enabled && (is_of_administrator || rule.noncurrent.is_none()))
+        .filter(|rule| {
+            rule.is_enabled
+                && (is_of_administrator || rule.noncurrent.is_none() && !rule.expires_all_versions)
+        })
         .collect()
 }
 
@@ -163,6 +166,11 @@ async fn expire_listed(session: &Session, node: &Node, pass: &Pass, now: i64) ->
     let (rules, has_versions, mut any) = (&pass.rules, pass.has_versions, false);
     for rule in rules {
         if let Some(expiration) = rule
+            .expiration
+            .filter(|_| rule.expires_all_versions && has_versions)
+        {
+            any |= expire_all_versions(session, &node.name, &rule.filter, expiration, now).await?;
+        } else if let Some(expiration) = rule
             .expiration
             .filter(|when| *when != Expiration::ExpiredDeleteMarker)
         {
@@ -278,6 +286,42 @@ async fn expire_objects(
     }
 }
 
+/// Deletes all versions of each object whose current version has expired. Returns whether any had expired.
+///
+/// The age counts from when this cluster stored the version. The time of an imported version does not count, because any
+/// writer can claim one, and could then have the older versions deleted.
+async fn expire_all_versions(
+    session: &Session,
+    bucket: &str,
+    filter: &Filter,
+    expiration: Expiration,
+    now: i64,
+) -> Result<bool> {
+    let mut wanted = all_of(filter);
+    let mut any = false;
+    loop {
+        let (found, next) = list::list(session, bucket, &wanted).await?;
+        for (key, node) in found.into_iter().filter_map(|it| Some((it.key, it.node?))) {
+            if !has_expired(expiration, arrival_ms(&node), now) || !is_meant(filter, &node) {
+                continue;
+            }
+            any = true;
+            let marker = match delete::delete_present(session, bucket, &key, Some(node.version)).await {
+                Err(StoreError::ConditionFailed) => continue,
+                deleted => deleted?.version,
+            };
+            // Oldest first, because the MetaServers keep a delete marker while it hides a version.
+            let versions = list::versions_of(session, bucket, &key).await?.into_iter().rev();
+            let expired = versions.filter(|it| {
+                it.stored <= node.version || it.node.is_none() && Some(&it.id) == marker.as_ref()
+            });
+            expire_each(session, bucket, expired.map(|it| (it.key, it.stored)).collect()).await?;
+        }
+        let Some(next) = next else { return Ok(any) };
+        wanted.after = next;
+    }
+}
+
 /// Deletes the versions and delete markers that `has_expired` selects. The callback gets each version in listing order,
 /// together with the next version on the same page. The MetaServers refuse any deletion that would change the current
 /// object.
@@ -292,25 +336,34 @@ async fn expire_versions(
     let (mut wanted, mut any) = (all_of(filter), false);
     loop {
         let (found, next) = list::list_versions(session, bucket, &wanted).await?;
-        let (mut keys, mut deletions) = (Vec::new(), Vec::new());
+        let mut expired = Vec::new();
         for (index, version) in found.iter().enumerate() {
             if has_expired(version, found.get(index + 1)) {
-                deletions.push(Operation::DeleteVersion(DeleteVersion {
-                    expired: true,
-                    ..delete::version_deletion(session, bucket, &version.key, version.stored)
-                }));
-                keys.push(version.key.clone());
+                expired.push((version.key.clone(), version.stored));
             }
         }
+        any |= expire_each(session, bucket, expired).await?;
+        let Some(next) = next else { return Ok(any) };
+        wanted.after = next;
+    }
+}
+
+/// Deletes the versions with these keys and stamps, in order. Returns what [`expire_versions`] returns.
+async fn expire_each(session: &Session, bucket: &str, expired: Vec<(String, u64)>) -> Result<bool> {
+    let mut any = false;
+    for some in expired.chunks(1000) {
+        let deletions = Vec::from_iter(some.iter().map(|(key, stored)| {
+            Operation::DeleteVersion(DeleteVersion {
+                expired: true,
+                ..delete::version_deletion(session, bucket, key, *stored)
+            })
+        }));
         let mut gone = Vec::new();
-        for (key, result) in keys
-            .into_iter()
-            .zip(session.client().change_each(deletions).await?)
-        {
+        for ((key, _), result) in some.iter().zip(session.client().change_each(deletions).await?) {
             // A locked version does not count as remaining work, because its lock may last for years.
             any |= result.as_ref().err().and_then(Error::reason) != Some(Reason::ObjectLocked);
             match result.map_err(|failure| (failure.reason(), failure)) {
-                Ok(_) => gone.push(key),
+                Ok(_) => gone.push(key.clone()),
                 Err((Some(Reason::NotFound | Reason::ConditionFailed | Reason::ObjectLocked), _)) => (),
                 Err((_, failure)) => {
                     log::warn!(
@@ -323,9 +376,8 @@ async fn expire_versions(
             log::info!("{} versions in the bucket {bucket:?} have expired", gone.len());
         }
         delete::tidy(session, bucket, gone).await;
-        let Some(next) = next else { return Ok(any) };
-        wanted.after = next;
     }
+    Ok(any)
 }
 
 /// Selects the noncurrent versions that have expired. The caller must pass the versions of each key from newest to
@@ -364,7 +416,8 @@ impl<'r> Noncurrent<'r> {
             Some(node) => is_meant(self.filter, node),
             None => self.filter.is_only_prefix(),
         };
-        !is_spared && is_meant && has_expired(Expiration::Days(self.rule.days), since_ms, self.now)
+        let is_due = self.rule.days == 0 || has_expired(Expiration::Days(self.rule.days), since_ms, self.now);
+        !is_spared && is_meant && is_due
     }
 }
 

@@ -124,6 +124,27 @@ pub(crate) async fn list_versions(
     pages(session.bucket_target(bucket), bucket, wanted, page).await
 }
 
+/// Returns all versions and delete markers of one key, newest first, with all their attributes.
+pub(crate) async fn versions_of(session: &Session, bucket: &str, key: &str) -> Result<Vec<ObjectVersion>> {
+    // Other keys with this prefix follow, so the pages begin small.
+    let mut wanted = ListParameters {
+        prefix: key.to_owned(),
+        limit: 4,
+        with_all_attributes: true,
+        ..ListParameters::default()
+    };
+    let mut versions = Vec::new();
+    loop {
+        let (found, next) = list_versions(session, bucket, &wanted).await?;
+        versions.extend(found.into_iter().filter(|version| version.key == key));
+        let Some(next) = next.filter(|next| next.key == key) else {
+            return Ok(versions);
+        };
+        wanted.after = next;
+        wanted.limit = 1000.min(4 * wanted.limit);
+    }
+}
+
 /// Calls `page` repeatedly until the client's page is full, the listing ends, or the time limit passes. One call may
 /// return too few entries, because a MetaServer limits how much it reads at once.
 async fn pages<T, F: Future<Output = minfs_client::Result<(Vec<T>, Option<Position>)>>>(

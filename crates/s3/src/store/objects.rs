@@ -8,7 +8,7 @@ use minfs_client::files::{Files, Opened, TransferError};
 use minfs_client::proto::object_keys::{IMPLICIT, ITSELF, NULL, version_id};
 use minfs_client::{ByteRange, Error, Kind, Moment, Node, Reason};
 
-use crate::store::attributes::{Attributes, MAX_PARTS, etag_of, stored_at};
+use crate::store::attributes::{Attributes, MAX_PARTS, etag_of, imported, stored_at};
 use crate::store::checksums::StoredChecksum;
 use crate::store::error::{Result, StoreError};
 use crate::store::sealed::{self, Chunks, CustomerKey, Prefix, Unlocked};
@@ -160,6 +160,14 @@ impl Object {
 /// Returns the `Last-Modified` time of an object, a version or a part, in Unix milliseconds. Lifecycle rules measure
 /// the age from this time. The file's mtime is not used, because a writer can set it to anything.
 pub(crate) fn last_modified_ms(node: &Node) -> i64 {
+    if let Some(record) = imported(node).filter(|record| node.arrived <= record.stamp) {
+        return record.modified_ms;
+    }
+    arrival_ms(node)
+}
+
+/// Returns when an object got its present key and content in this cluster, in Unix milliseconds.
+pub(crate) fn arrival_ms(node: &Node) -> i64 {
     Moment::of_change(stored_at(node).max(node.arrived)).unix_ms()
 }
 

@@ -1,5 +1,6 @@
 //! Parses and validates lifecycle rules. A bucket stores its rules as the client wrote them ([`RawRule`]). The gateway
-//! applies only a [`Rule`], which can be obtained only by fully validating a raw rule. The validation matches AWS.
+//! applies only a [`Rule`], which can be obtained only by fully validating a raw rule. The validation matches AWS,
+//! but also accepts two rules of MinIO: keeping the newest versions whatever their age, and expiring all versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,6 +25,8 @@ pub(crate) struct Rule {
     pub(crate) is_enabled: bool,
     pub(crate) filter: Filter,
     pub(crate) expiration: Option<Expiration>,
+    /// Whether `expiration` removes all versions of an object.
+    pub(crate) expires_all_versions: bool,
     pub(crate) noncurrent: Option<NoncurrentExpiration>,
     /// Multipart uploads are aborted this many days after they began. If this is set, the filter can only have a
     /// prefix.
@@ -55,9 +58,9 @@ pub(crate) enum Expiration {
 /// When a noncurrent version expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct NoncurrentExpiration {
-    /// A version expires this many days after it became noncurrent. The value is at least 1.
+    /// A version expires this many days after it became noncurrent, or at once if the value is 0.
     pub(crate) days: u32,
-    /// The number of newest noncurrent versions of each key that are always kept, from 0 to 100.
+    /// The number of newest noncurrent versions of each key that are always kept.
     pub(crate) spared: u32,
 }
 
@@ -84,6 +87,13 @@ pub(crate) struct RawRules {
     /// because MinFS has no transitions. It is stored because Terraform waits until it can read the value back.
     #[serde(default)]
     pub(crate) varies_by_storage_class: bool,
+    /// Set if a rule expires all versions. By this name the MetaServers know that only an administrator may set the rules.
+    #[serde(
+        default,
+        rename = "noncurrent_days",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    pub(crate) needs_administrator: bool,
 }
 
 /// A lifecycle rule as a client wrote it. Even a stored rule may be invalid, because release 0.3.0 validates less
@@ -114,6 +124,8 @@ struct RawExpiration {
     date: Option<String>,
     days: Option<i64>,
     expired_object_delete_marker: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expired_object_all_versions: Option<bool>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -169,7 +181,7 @@ impl RawRules {
     pub(crate) fn complete(&mut self, mut new_id: impl FnMut() -> String) -> Result<()> {
         let mut ids = BTreeSet::new();
         for rule in &mut self.rules {
-            rule.checked()?;
+            self.needs_administrator |= rule.checked()?.expires_all_versions;
             let id = rule.id.get_or_insert_with(&mut new_id);
             if id.len() > 255 || !ids.insert(id.clone()) {
                 let why = format!("each rule has an id of its own, of up to 255 characters: {id}");
@@ -181,6 +193,11 @@ impl RawRules {
 }
 
 impl RawRule {
+    /// Returns the element `ExpiredObjectAllVersions`, or `None` if the rule has no `Expiration`.
+    pub(crate) fn all_versions(&mut self) -> Option<&mut Option<bool>> {
+        Some(&mut self.expiration.as_mut()?.expired_object_all_versions)
+    }
+
     /// Validates the rule, and converts it into the form that the gateway applies.
     ///
     /// # Errors
@@ -219,16 +236,27 @@ impl RawRule {
                 .expiration
                 .as_ref()
                 .map_or(Ok(None), RawExpiration::checked)?,
+            expires_all_versions: self
+                .expiration
+                .as_ref()
+                .is_some_and(|it| it.expired_object_all_versions == Some(true)),
             noncurrent: noncurrent.map(RawNoncurrent::checked).transpose()?,
             upload_days: upload_days.transpose()?,
         };
+        if rule.expires_all_versions && !matches!(rule.expiration, Some(Expiration::Days(_))) {
+            return Err(malformed("ExpiredObjectAllVersions needs Days"));
+        }
         let is_without_content = abort.is_some() || rule.expiration == Some(Expiration::ExpiredDeleteMarker);
         if is_without_content && !rule.filter.is_only_prefix() {
             return Err(invalid(
                 "a lifecycle rule for uploads or delete markers cannot filter by tags or sizes",
             ));
         }
-        if self.filter.is_none() && rule.noncurrent.is_some_and(|noncurrent| noncurrent.spared > 0) {
+        if self.filter.is_none()
+            && rule
+                .noncurrent
+                .is_some_and(|noncurrent| noncurrent.spared > 0 && noncurrent.days > 0)
+        {
             return Err(invalid(
                 "a lifecycle rule with NewerNoncurrentVersions needs a Filter",
             ));
@@ -264,6 +292,10 @@ impl RawExpiration {
 
 impl RawNoncurrent {
     fn checked(&self) -> Result<NoncurrentExpiration> {
+        if self.noncurrent_days.is_none() && self.newer_noncurrent_versions.is_some() {
+            let spared = positive("NewerNoncurrentVersions", self.newer_noncurrent_versions)?;
+            return Ok(NoncurrentExpiration { days: 0, spared });
+        }
         let days = positive("NoncurrentDays", self.noncurrent_days)?;
         let spared = match self.newer_noncurrent_versions {
             None => 0,

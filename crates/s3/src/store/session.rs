@@ -43,6 +43,8 @@ pub(crate) struct Store {
     known_users: Mutex<Option<Arc<Users>>>,
     /// Limits the number of concurrent copies that transfer content.
     copies: Semaphore,
+    /// Whether the client has the rights of a gateway, and can therefore act for users.
+    is_gateway: bool,
 }
 
 /// A user's client, and the semaphore that limits the user's concurrent copies.
@@ -69,7 +71,17 @@ impl Store {
             buckets: Mutex::default(),
             known_users: Mutex::default(),
             copies: Semaphore::new(MAX_COPIES),
+            is_gateway: true,
         }
+    }
+
+    /// Returns a session for a command, which has just the rights of the client in `files`.
+    pub(crate) fn session_of_command(files: Files, jobs: usize, root: String) -> Session {
+        Arc::new(Store {
+            is_gateway: false,
+            ..Store::new(files, jobs, root)
+        })
+        .own_session()
     }
 
     /// Returns the gateway's base client, which does not act on behalf of any user.
@@ -87,6 +99,7 @@ impl Store {
         let new = || {
             let client = self.files.client().acting_for(user);
             let files = self.files.with_client(match user {
+                _ if !self.is_gateway => self.client().clone(),
                 GATEWAY_ITSELF => client,
                 _ => client.judged_by_key(&self.root),
             });

@@ -184,6 +184,7 @@ pub(crate) async fn page_of_versions(
         is_latest: true,
         key: found.key,
         node: found.node,
+        imported: Vec::new(),
     });
     Ok((versions.collect(), next))
 }

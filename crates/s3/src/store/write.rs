@@ -170,7 +170,20 @@ pub(crate) async fn put<C: UploadBody>(
         }
     };
     let mut received = receive(session, begun, content, sealing).await?;
-    attributes.set_content(received.about.take());
+    let mut about = received.about.take();
+    // An imported object keeps the ETag and the parts that it had at its source.
+    if let Some(of_source) = attributes
+        .content
+        .take()
+        .filter(|_| attributes.imported.is_some())
+    {
+        about = Some(OfContent {
+            size: received.size,
+            crc32c: Some(received.written.crc32c()),
+            ..of_source
+        });
+    }
+    attributes.set_content(about);
     let then = lock.operation(session, bucket, key);
     let commit = |condition| {
         finish(

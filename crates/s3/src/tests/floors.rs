@@ -75,7 +75,7 @@ fn upward_imports(list: &str, prefix: &str) -> Vec<String> {
 #[test]
 fn imports_only_run_down() {
     let mut wrong = upward_imports("lib.rs", "crate::");
-    for floor in ["policy", "store", "handlers", "http"] {
+    for floor in ["policy", "store", "handlers", "http", "import"] {
         wrong.extend(upward_imports(
             &format!("{floor}/mod.rs"),
             &format!("crate::{floor}::"),

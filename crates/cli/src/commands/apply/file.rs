@@ -1,7 +1,7 @@
 //! Parses the setup file of `minfs apply`. Parsing performs every check that needs no cluster, and loads the other
 //! files and the secrets that the setup file refers to.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use minfs_client::grants::Grants;
@@ -10,7 +10,7 @@ use minfs_client::proto::limits::{MAX_GROUPS, MAX_KEYS, check_key_id, check_secr
 use minfs_client::proto::path::CleanPath;
 use minfs_client::{NewKey, Quota};
 use minfs_daemon::yaml::{self, Document, Secret, or_empty};
-use minfs_s3::setup::{Notification, Wanted, truth};
+use minfs_s3::setup::{Notification, Quirk, Wanted, truth};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -58,6 +58,7 @@ struct BucketEntry {
     policy: Option<Value>,
     policy_file: Option<PathBuf>,
     notifications: Option<Vec<Notification>>,
+    like_minio: Option<Value>,
 }
 
 #[derive(Default, Deserialize)]
@@ -98,6 +99,7 @@ pub(super) struct Directory {
     bytes: Option<Option<u64>>,
     files: Option<Option<u64>>,
     pub(super) bucket: Option<Wanted>,
+    pub(super) like_minio: Option<BTreeSet<Quirk>>,
     /// The error from reading the bucket's lifecycle rules, if any. A server with `--apply` reports the error and
     /// starts anyway.
     pub(super) unreadable_rules: Option<String>,
@@ -117,6 +119,7 @@ impl Directory {
             bytes: read("quota", bytes)?,
             files: read("quota_files", files)?,
             bucket,
+            like_minio: None,
             unreadable_rules: None,
             unreadable_policy: None,
         })
@@ -246,6 +249,17 @@ fn user(
     })
 }
 
+/// Parses the setting `like_minio`: `true`, `false`, or a list.
+fn quirks(typed: Value) -> Result<BTreeSet<Quirk>, String> {
+    match typed.as_bool().or_else(|| truth(typed.as_str()?)) {
+        Some(true) => Ok(Quirk::ALL.into()),
+        Some(false) => Ok(BTreeSet::new()),
+        None => {
+            serde_json::from_value(typed).map_err(|why| format!("like_minio is true, false or a list: {why}"))
+        }
+    }
+}
+
 fn bucket(path: &Path, name: &str, entry: BucketEntry) -> Result<Directory, String> {
     if !minfs_s3::is_bucket_name(name) {
         return Err(
@@ -279,6 +293,7 @@ fn bucket(path: &Path, name: &str, entry: BucketEntry) -> Result<Directory, Stri
         notifications: entry.notifications,
     };
     Ok(Directory {
+        like_minio: entry.like_minio.map(quirks).transpose()?,
         unreadable_rules: lifecycle.err(),
         unreadable_policy: policy.err(),
         ..Directory::new(entry.quota, entry.quota_files, Some(wanted))?

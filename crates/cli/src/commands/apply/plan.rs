@@ -231,6 +231,17 @@ fn of_directory(
     let settings = bucket.steps(present).map(|all| {
         steps.extend(all.into_iter().map(|it| step(it.what, it.prunes, it.operations)));
     });
+    // The quirks and the policy are stored together, so the step for the policy builds on this one.
+    let (quirks, changed) = wanted
+        .like_minio
+        .as_ref()
+        .and_then(|quirks| present.like_minio(quirks))
+        .unzip();
+    steps.extend(quirks.map(|it| step(it.what, it.prunes, it.operations)));
+    let present = Present {
+        node: changed.as_ref().unwrap_or(node),
+        ..present
+    };
     if let Some(why) = &wanted.unreadable_policy {
         return (steps, Err((why.clone(), exists)));
     }

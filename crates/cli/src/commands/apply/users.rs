@@ -34,6 +34,9 @@ fn step(user: &str, change: Change, prunes: bool) -> ApplyStep {
     }
 }
 
+/// A secret with fewer bytes gets a warning.
+const STRONG_SECRET: usize = 32;
+
 /// How long the MetaServers may take to decrypt the stored secret of an access key.
 const DECRYPTS_WITHIN: Duration = Duration::from_secs(5);
 
@@ -202,9 +205,14 @@ async fn of_user(
             steps.push(ApplyStep {
                 subject: format!("user {name}"),
                 what: format!(
-                    "{} the key {}",
+                    "{} the key {}{}",
                     if exists { "change the secret of" } else { "add" },
-                    key.id
+                    key.id,
+                    if key.secret.len() < STRONG_SECRET {
+                        " (warning: its secret is short, and so is weak)"
+                    } else {
+                        ""
+                    }
                 ),
                 prunes: false,
                 closes: exists,

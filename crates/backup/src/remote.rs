@@ -1,0 +1,241 @@
+//! Sends signed `GET` and `HEAD` requests to any S3 server, with the credentials and the certificates that backups use.
+//! `minfs import` reads its source through this module, because `object_store` knows neither versions nor settings.
+//!
+//! Invariant: no other method can be sent, so the server is never changed.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use object_store::aws::{AmazonS3Builder, AwsAuthorizer, AwsCredentialProvider};
+pub use object_store::client::HttpResponse as Response;
+use object_store::client::{HttpClient, HttpConnector, HttpRequest, HttpRequestBody, ReqwestConnector};
+use reqwest::header::HeaderMap;
+use reqwest::{Method, Url};
+
+use crate::aws;
+use crate::credentials::Renewed;
+use crate::http::{Connector, PASSING, first_element};
+use crate::s3::{RETRY, SIGN_AGAIN, connect, with_causes};
+
+/// How long a request is retried after errors. It is short, because one damaged object can cause them. Throttling is
+/// retried for as long as in a backup.
+const RETRY_ERRORS: Duration = Duration::from_secs(20);
+
+/// The first and the longest pause between two attempts.
+const FIRST_PAUSE: Duration = Duration::from_millis(50);
+const MAX_PAUSE: Duration = Duration::from_secs(3);
+
+/// Why a request has failed.
+#[derive(Debug, Clone, Default, thiserror::Error)]
+#[error("{message}")]
+pub struct Failure {
+    /// The HTTP status, or `None` if the server has not answered.
+    pub status: Option<u16>,
+    /// The S3 error code, if the answer has one.
+    pub code: String,
+    message: String,
+    /// The region for which the server wants the request to be signed.
+    region: Option<String>,
+}
+
+impl Failure {
+    fn unanswered(error: impl std::error::Error + 'static) -> Self {
+        let message = format!("the source does not answer: {}", with_causes(&error));
+        Failure {
+            message,
+            ..Failure::default()
+        }
+    }
+
+    async fn of(response: Response) -> Self {
+        let (head, body) = response.into_parts();
+        let body = body.bytes().await.unwrap_or_default();
+        let text = String::from_utf8_lossy(&body);
+        let code = first_element(&text, "Code")
+            .or(head.status.canonical_reason())
+            .unwrap_or_default();
+        let detail = first_element(&text, "Message")
+            .map(|it| format!(": {it:.300}"))
+            .unwrap_or_default();
+        let in_header = head
+            .headers
+            .get("x-amz-bucket-region")
+            .and_then(|region| region.to_str().ok());
+        Failure {
+            status: Some(head.status.as_u16()),
+            code: code.to_owned(),
+            message: format!("the source answers {} {code:.60}{detail}", head.status.as_u16()),
+            region: first_element(&text, "Region")
+                .or(in_header)
+                .filter(|it| is_header_text(it))
+                .map(str::to_owned),
+        }
+    }
+
+    /// Returns how long a request that fails like this is retried.
+    fn patience(&self) -> Duration {
+        // With this code, MinIO says that too few disks have the object.
+        let is_throttled = self.code != "SlowDownRead" && PASSING.iter().any(|part| self.code.contains(part));
+        match self.status {
+            _ if is_throttled => RETRY.retry_timeout,
+            Some(429) => RETRY.retry_timeout,
+            None | Some(408 | 500 | 502..) => RETRY_ERRORS,
+            Some(_) if SIGN_AGAIN.contains(&&*self.code) => RETRY_ERRORS,
+            Some(_) => Duration::ZERO,
+        }
+    }
+}
+
+fn is_header_text(text: &str) -> bool {
+    !text.is_empty() && !text.contains(char::is_control)
+}
+
+/// A read-only client of one S3 server.
+#[derive(Debug)]
+pub struct Remote {
+    /// The URL of the server, without a slash at its end.
+    url: String,
+    region: String,
+    corrected_region: OnceLock<String>,
+    credentials: AwsCredentialProvider,
+    renewed: Option<Arc<Renewed>>,
+    client: HttpClient,
+    has_answered: AtomicBool,
+}
+
+impl Remote {
+    /// Creates the client of the server at `url`, without sending any request.
+    ///
+    /// # Errors
+    /// Fails if `url` is not that of a server, or if the environment has no usable credentials.
+    pub fn open(url: &str) -> Result<Remote, String> {
+        let is_server = |url: &Url| {
+            ["http", "https"].contains(&url.scheme())
+                && url.path() == "/"
+                && url.query().is_none()
+                && url.username().is_empty()
+        };
+        let url = Url::parse(url).ok().filter(is_server).ok_or(
+            "the source is a URL such as http://minio:9000. Name its buckets after it, and put its key into \
+             AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+        )?;
+        let url = url.origin().ascii_serialization();
+        let environment = aws::environment();
+        let mut settings = aws::settings(environment.clone())?;
+        settings.insert("AWS_ENDPOINT_URL_S3".to_owned(), url.clone());
+        // The library panics if it cannot put one of these into a header.
+        for name in [aws::KEY, aws::TOKEN, "AWS_REGION", "AWS_DEFAULT_REGION"] {
+            if settings.get(name).is_some_and(|value| !is_header_text(value)) {
+                return Err(format!("{name} has a control character"));
+            }
+        }
+        let renewed = Renewed::new(environment, &settings).map(Arc::new);
+        // The library offers its sources of credentials only through the client of a bucket.
+        let mut builder = AmazonS3Builder::new().with_bucket_name("unused");
+        if let Some(renewed) = &renewed {
+            builder = builder.with_credentials(renewed.clone());
+        }
+        let credentials = connect(builder, &settings)?.credentials().clone();
+        let mut options = Connector::new(settings.get("AWS_CA_BUNDLE"))?.options();
+        if url.starts_with("http://") {
+            options = options.with_allow_http(true).with_no_system_certificates(true);
+        }
+        let region = settings.get("AWS_REGION").or(settings.get("AWS_DEFAULT_REGION"));
+        Ok(Remote {
+            url,
+            region: region.map_or("us-east-1", String::as_str).to_owned(),
+            corrected_region: OnceLock::new(),
+            credentials,
+            renewed,
+            client: ReqwestConnector::default()
+                .connect(&options)
+                .map_err(|error| with_causes(&error))?,
+            has_answered: AtomicBool::new(false),
+        })
+    }
+
+    /// Returns the id of the access key that signs the requests.
+    pub async fn key_id(&self) -> Option<String> {
+        Some(self.credentials.get_credential().await.ok()?.key_id.clone())
+    }
+
+    /// Sends a `GET` request for `target`, which is an encoded path with its query.
+    ///
+    /// # Errors
+    /// Fails unless the server answers with success, at once or after retries.
+    pub async fn get(&self, target: &str, headers: &HeaderMap) -> Result<Response, Failure> {
+        self.send(&Method::GET, target, headers).await
+    }
+
+    /// Sends a `HEAD` request.
+    ///
+    /// # Errors
+    /// Fails as [`Self::get`] does.
+    pub async fn head(&self, target: &str) -> Result<Response, Failure> {
+        self.send(&Method::HEAD, target, &HeaderMap::new()).await
+    }
+
+    async fn send(&self, method: &Method, target: &str, headers: &HeaderMap) -> Result<Response, Failure> {
+        let mut first_failure = None;
+        let mut pause = FIRST_PAUSE;
+        loop {
+            let region = self.corrected_region.get().unwrap_or(&self.region);
+            let failure = match self.send_once(method, target, headers, region).await {
+                Ok(response) => return Ok(response),
+                Err(failure) => failure,
+            };
+            if let Some(wanted) = failure.region.clone().filter(|wanted| wanted != region)
+                && self.corrected_region.get_or_init(|| wanted) != region
+            {
+                continue;
+            }
+            let waited = first_failure.get_or_insert_with(Instant::now).elapsed();
+            // If the server has never answered, its address or its certificate is probably wrong.
+            let patience = if self.has_answered.load(Relaxed) {
+                failure.patience()
+            } else {
+                MAX_PAUSE / 4
+            };
+            if waited >= patience {
+                return Err(failure);
+            }
+            if let Some(renewed) = &self.renewed
+                && SIGN_AGAIN.contains(&&*failure.code)
+            {
+                renewed.replace().await;
+            }
+            tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
+            pause = MAX_PAUSE.min(2 * pause);
+        }
+    }
+
+    async fn send_once(
+        &self,
+        method: &Method,
+        target: &str,
+        headers: &HeaderMap,
+        region: &str,
+    ) -> Result<Response, Failure> {
+        let mut request = HttpRequest::new(HttpRequestBody::empty());
+        *request.method_mut() = method.clone();
+        *request.uri_mut() = format!("{}{target}", self.url)
+            .parse()
+            .map_err(Failure::unanswered)?;
+        *request.headers_mut() = headers.clone();
+        let credential = self
+            .credentials
+            .get_credential()
+            .await
+            .map_err(Failure::unanswered)?;
+        AwsAuthorizer::new(&credential, "s3", region)
+            .try_authorize(&mut request, None)
+            .map_err(Failure::unanswered)?;
+        let response = self.client.execute(request).await.map_err(Failure::unanswered)?;
+        self.has_answered.store(true, Relaxed);
+        if !response.status().is_success() {
+            return Err(Failure::of(response).await);
+        }
+        Ok(response)
+    }
+}

@@ -1,0 +1,397 @@
+//! Creates a bucket, and copies its settings.
+//!
+//! The bucket remembers a hash of each setting as it was last imported. A later run changes a setting only if the source
+//! has changed it, and reports a conflict if somebody has changed it at MinFS, too.
+
+use std::collections::BTreeMap;
+
+use minfs_client::proto::object_keys::{BUCKET_TAGS, CORS, LIFECYCLE, VERSIONING};
+use minfs_client::proto::v1::BucketLock;
+use minfs_client::{AttributeChange, Node, Operation};
+use s3s::dto::{CORSConfiguration, ObjectLockConfiguration, PublicAccessBlockConfiguration};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::report::{Event, ImportError, Result};
+use super::run::Run;
+use super::source::{Address, Source, parse, tags_in};
+use crate::handlers::configuration::{from_xml, parse_lifecycle, translated};
+use crate::handlers::lock::default_of;
+use crate::http::operations::{CORS_ELEMENTS, LIFECYCLE_ELEMENTS};
+use crate::http::xml::plain_xml;
+use crate::policy::access::{AccessDocument, Block};
+use crate::policy::document::Policy;
+use crate::policy::quirks::Quirk;
+use crate::store::directories::{require, set_attributes};
+use crate::store::error::StoreError;
+use crate::store::rules::RawRules;
+use crate::store::settings::Cors;
+use crate::store::{access, buckets};
+
+/// The extended attribute of a bucket with the hashes of its imported settings, as JSON.
+const IMPORTED_SETTINGS: &str = "s3.imported.settings";
+
+/// The settings that are not imported: the subresource, an element that shows that it is set, and what to do.
+const LEFT_BEHIND: [(&str, &str, &str); 4] = [
+    (
+        "notification",
+        "<Event>",
+        "start MinFS with --webhooks, and add the rules again",
+    ),
+    ("replication", "<Rule>", "MinFS has none: use `minfs backup`"),
+    (
+        "encryption",
+        "<SSEAlgorithm>",
+        "the objects are stored without it: see `minfs encrypt`",
+    ),
+    ("website", "<Suffix>", "MinFS has none"),
+];
+
+/// The settings of the source's bucket that decide how its objects are imported.
+pub(super) struct Kind {
+    /// Whether versioning is enabled or suspended, or `None` if the bucket has never had it.
+    pub(super) versioning: Option<bool>,
+    /// Whether MinIO keeps no versions of some keys.
+    excludes_keys: bool,
+    pub(super) lock: Option<BucketLock>,
+}
+
+impl Kind {
+    pub(super) async fn read(source: &Source, bucket: &str) -> Result<Kind> {
+        #[derive(Deserialize)]
+        struct Versioning {
+            #[serde(rename = "Status")]
+            status: Option<String>,
+        }
+        let address = Address::of_bucket(bucket);
+        let mut kind = Kind {
+            versioning: None,
+            excludes_keys: false,
+            lock: None,
+        };
+        // This fails for a missing bucket on every server.
+        source
+            .text(&address.with("list-type", "2").with("max-keys", "1"))
+            .await?;
+        if let Some(xml) = source.setting(&address, "versioning").await? {
+            let status = parse::<Versioning>(&xml)?
+                .status
+                .filter(|it| it == "Enabled" || it == "Suspended");
+            kind.versioning = status.map(|status| status == "Enabled");
+            kind.excludes_keys = xml.contains("<ExcludedPrefixes>") || xml.contains("<ExcludeFolders>true");
+        }
+        if kind.versioning == Some(true)
+            && let Some(xml) = source.setting(&address, "object-lock").await?
+        {
+            let found: ObjectLockConfiguration = from_xml(&xml)?;
+            let default = found.rule.map(default_of).transpose()?.unwrap_or_default();
+            kind.lock = found
+                .object_lock_enabled
+                .filter(|it| it.as_str() == "Enabled")
+                .map(|_| default);
+        }
+        Ok(kind)
+    }
+}
+
+/// The source's value of one setting.
+enum Setting {
+    Versioning(Option<bool>),
+    DefaultRetention(BucketLock),
+    /// A field of the [`AccessDocument`].
+    Access(&'static str, Value),
+    /// An extended attribute with JSON.
+    Attribute(&'static str, Value),
+}
+
+fn json_of(value: impl Serialize) -> Value {
+    serde_json::to_value(value).unwrap_or_default()
+}
+
+fn parsed(json: &[u8]) -> Value {
+    serde_json::from_slice(json).unwrap_or_default()
+}
+
+impl Setting {
+    /// Returns the source's value and the value of `bucket`, in a form in which they can be compared.
+    fn values(&self, bucket: &Node) -> (Value, Value) {
+        let of_lock = |lock: BucketLock| {
+            json_of((lock != BucketLock::default()).then_some((lock.mode, lock.days, lock.years)))
+        };
+        match self {
+            Self::Versioning(is_enabled) => (
+                json!(is_enabled),
+                json!(bucket.extended.get(VERSIONING).map(|it| it == b"Enabled")),
+            ),
+            Self::DefaultRetention(lock) => (of_lock(*lock), of_lock(bucket.bucket_lock.unwrap_or_default())),
+            Self::Access(field, value) => (value.clone(), parsed(&bucket.access)[field].clone()),
+            Self::Attribute(name, value) => (
+                value.clone(),
+                bucket
+                    .extended
+                    .get(*name)
+                    .map(|json| parsed(json))
+                    .unwrap_or_default(),
+            ),
+        }
+    }
+
+    fn operations(self, path: &str, bucket: &Node) -> Result<Vec<Operation>> {
+        Ok(match self {
+            Self::Versioning(is_enabled) => buckets::versioning_steps(path, is_enabled == Some(true)),
+            Self::DefaultRetention(lock) => vec![buckets::lock_configuration(path, lock)],
+            Self::Access(field, value) => {
+                let stored = AccessDocument::of(&bucket.access)
+                    .ok_or_else(|| ImportError::refused("the access settings cannot be read"))?;
+                let mut document = json_of(stored);
+                document[field] = value;
+                vec![access::configuration(path, &translated(document)?)]
+            }
+            Self::Attribute(name, value) => {
+                let mut change = AttributeChange::default();
+                match value {
+                    Value::Null => change.remove_extended.push(name.to_owned()),
+                    value => drop(
+                        change
+                            .set_extended
+                            .insert(name.to_owned(), value.to_string().into()),
+                    ),
+                }
+                vec![set_attributes(path, change)]
+            }
+        })
+    }
+}
+
+/// Returns a hash that does not depend on the order of lists. MinIO writes the actions of a policy in a random order.
+fn hash(value: &Value) -> u64 {
+    match value {
+        Value::Array(all) => xxh3_64(&all.iter().map(hash).fold(0, u64::wrapping_add).to_le_bytes()),
+        Value::Object(fields) => hash(
+            &fields
+                .iter()
+                .map(|(name, value)| format!("{name} {}", hash(value)))
+                .collect(),
+        ),
+        Value::String(text) if text.starts_with('{') && parsed(text.as_bytes()).is_object() => {
+            hash(&parsed(text.as_bytes()))
+        }
+        other => xxh3_64(other.to_string().as_bytes()),
+    }
+}
+
+async fn node(run: &Run) -> Result<Node> {
+    match run.session.bucket_node(&run.bucket).await {
+        Err(StoreError::NoSuchBucket(_)) if run.options.dry_run => Ok(Node::default()),
+        node => Ok(node?),
+    }
+}
+
+async fn set(run: &Run, name: &str, setting: Setting) -> Result<()> {
+    let bucket = node(run).await?;
+    let mut hashes: BTreeMap<String, u64> = bucket
+        .extended
+        .get(IMPORTED_SETTINGS)
+        .and_then(|json| serde_json::from_slice(json).ok())
+        .unwrap_or_default();
+    let (theirs, ours) = setting.values(&bucket);
+    let is_equal = hash(&theirs) == hash(&ours);
+    let imported = hashes
+        .insert(name.to_owned(), hash(&theirs))
+        .unwrap_or_else(|| hash(&Value::Null));
+    if hash(&theirs) == imported && (is_equal || theirs.is_null() || !run.options.overwrite) {
+        return Ok(());
+    }
+    if !is_equal && hash(&ours) != imported && !run.options.overwrite {
+        return Err(ImportError::conflict("it was changed"));
+    }
+    if !run.options.dry_run {
+        let path = run.session.bucket_path(&run.bucket);
+        let mut steps = vec![require(&path, bucket.version)];
+        steps.extend(setting.operations(&path, &bucket)?);
+        steps.extend(Setting::Attribute(IMPORTED_SETTINGS, json!(hashes)).operations(&path, &bucket)?);
+        run.session.client().change_all(steps).await?;
+        run.session.store.forget_bucket(&run.bucket);
+    }
+    if !is_equal {
+        run.tell(Event::Updated(format!("{}: {name}", run.bucket)));
+    }
+    Ok(())
+}
+
+/// Applies a setting, or reports why it has not come across.
+async fn apply(run: &Run, name: &str, setting: Result<Setting>) -> Result<()> {
+    match async { set(run, name, setting?).await }.await {
+        Ok(()) => Ok(()),
+        Err(error) => run.fail(format!("{}: {name}", run.bucket), error).await,
+    }
+}
+
+async fn read(run: &Run, subresource: &str) -> Result<Option<String>> {
+    run.source
+        .setting(&Address::of_bucket(&run.bucket), subresource)
+        .await
+}
+
+/// Creates the bucket, with the settings that must be in force before its objects arrive.
+pub(super) async fn begin(run: &Run, kind: &Kind) -> Result<()> {
+    let Run {
+        session,
+        bucket,
+        options,
+        ..
+    } = run;
+    if matches!(
+        session.bucket_node(bucket).await,
+        Err(StoreError::NoSuchBucket(_))
+    ) {
+        if !options.dry_run {
+            buckets::create_bucket(session, bucket, &AccessDocument::default(), false).await?;
+        }
+        run.tell(Event::Updated(format!("{bucket}: new bucket")));
+    }
+    set(run, "versioning", Setting::Versioning(kind.versioning)).await?;
+    if kind.lock.is_some() && !options.dry_run && node(run).await?.bucket_lock.is_none() {
+        buckets::set_object_lock(session, bucket, BucketLock::default()).await?;
+    }
+    if run.source.is_minio() {
+        apply(
+            run,
+            "like_minio",
+            Ok(Setting::Access("like_minio", json!(Quirk::ALL))),
+        )
+        .await?;
+    }
+    let policy = match policy(run).await {
+        Ok(policy) => policy,
+        // The policy of an earlier run could allow more than the source does by now, so it goes.
+        Err(error) => run
+            .fail(format!("{bucket}: policy"), error)
+            .await
+            .map(|()| None)?,
+    };
+    apply(run, "policy", Ok(Setting::Access("policy", json!(policy)))).await?;
+    let cors = read(run, "cors")
+        .await
+        .and_then(|xml| xml.as_deref().map(cors_in).transpose());
+    apply(
+        run,
+        "CORS rules",
+        cors.map(|cors| Setting::Attribute(CORS, json!(cors))),
+    )
+    .await?;
+    let tags = read(run, "tagging")
+        .await
+        .and_then(|xml| xml.as_deref().map(tags_in).transpose());
+    apply(
+        run,
+        "tags",
+        tags.map(|tags| Setting::Attribute(BUCKET_TAGS, json!(tags.filter(|it| !it.is_empty())))),
+    )
+    .await
+}
+
+/// Copies the settings that could delete or lock objects, and reports those that stay behind.
+pub(super) async fn finish(run: &Run, kind: &Kind) -> Result<()> {
+    let bucket = &run.bucket;
+    if let Some(lock) = kind.lock {
+        apply(run, "default retention", Ok(Setting::DefaultRetention(lock))).await?;
+    }
+    apply(run, "lifecycle rules", lifecycle(run).await).await?;
+    if kind.excludes_keys {
+        run.fail(
+            format!("{bucket}: exclusions from versioning"),
+            ImportError::refused("MinFS keeps the versions of all keys"),
+        )
+        .await?;
+    }
+    let stored = node(run).await?;
+    for (name, element, advice) in LEFT_BEHIND {
+        let is_made_up_for = name == "encryption" && stored.encryption_required
+            || stored.extended.contains_key(&format!("s3.{name}"));
+        if !is_made_up_for
+            && read(run, name)
+                .await
+                .is_ok_and(|xml| xml.is_some_and(|xml| xml.contains(element)))
+        {
+            run.fail(format!("{bucket}: {name}"), ImportError::refused(advice))
+                .await?;
+        }
+    }
+    Ok(())
+}
+
+fn cors_in(xml: &str) -> Result<Cors> {
+    Ok(translated(from_xml::<CORSConfiguration>(&plain_xml(
+        xml.as_bytes(),
+        CORS_ELEMENTS,
+    )?)?)?)
+}
+
+/// Copies the public access block, which restricts the policy. Returns the policy, if it gives nobody more access here.
+async fn policy(run: &Run) -> Result<Option<String>> {
+    let block = read(run, "publicAccessBlock")
+        .await?
+        .map(|xml| from_xml::<PublicAccessBlockConfiguration>(&xml))
+        .transpose()?;
+    let block = block.map(|found| Block {
+        block_public_acls: found.block_public_acls == Some(true),
+        ignore_public_acls: found.ignore_public_acls == Some(true),
+        block_public_policy: found.block_public_policy == Some(true),
+        restrict_public_buckets: found.restrict_public_buckets == Some(true),
+    });
+    set(run, "public access block", Setting::Access("block", json!(block))).await?;
+    let Some(text) = read(run, "policy").await? else {
+        return Ok(None);
+    };
+    let policy = Policy::new(&text, Some(&run.bucket)).map_err(ImportError::Refused)?;
+    let stored = AccessDocument::of(&node(run).await?.access).unwrap_or_default();
+    let is_anonymous = stored.has(Quirk::AnonymousPolicy) || run.options.dry_run && run.source.is_minio();
+    if let Some(user) = policy.users().next().filter(|_| !is_anonymous) {
+        return Err(ImportError::Refused(format!(
+            "it names {user}, who may be somebody else at MinFS"
+        )));
+    }
+    if policy.is_public() && stored.block().block_public_policy && block != stored.block {
+        return Err(ImportError::refused(
+            "it is public, and the bucket has BlockPublicPolicy at MinFS",
+        ));
+    }
+    if run.source.is_minio() && text.contains("\"Null\"") {
+        return Err(ImportError::refused(
+            "MinIO evaluates the operator Null in another way",
+        ));
+    }
+    Ok(Some(text))
+}
+
+/// Returns the lifecycle rules that MinFS can apply, and reports the others.
+async fn lifecycle(run: &Run) -> Result<Setting> {
+    let xml = read(run, "lifecycle").await?.unwrap_or_default();
+    let mut all = RawRules::default();
+    for (number, (rule, _)) in (1..).zip(
+        xml.split("<Rule>")
+            .skip(1)
+            .filter_map(|rest| rest.split_once("</Rule>")),
+    ) {
+        let alone = format!("<LifecycleConfiguration><Rule>{rule}</Rule></LifecycleConfiguration>");
+        let checked = plain_xml(alone.as_bytes(), LIFECYCLE_ELEMENTS).and_then(|xml| {
+            let mut one = parse_lifecycle(&xml)?;
+            one.complete(|| format!("rule-{number}"))?;
+            Ok(one)
+        });
+        match checked {
+            Ok(one) => all.rules.extend(one.rules),
+            Err(error) => {
+                run.fail(format!("{}: lifecycle rule {number}", run.bucket), error.into())
+                    .await?
+            }
+        }
+    }
+    all.complete(String::new)?;
+    Ok(Setting::Attribute(
+        LIFECYCLE,
+        json!(Some(all).filter(|all| !all.rules.is_empty())),
+    ))
+}

@@ -1,0 +1,255 @@
+//! Reads the content of one version from the source, and checks it against the source's ETag or checksum.
+//!
+//! Invariant: the store commits a version only after [`Checked::verify`] has accepted all its bytes.
+
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream};
+use futures::{Stream, StreamExt, TryStreamExt};
+use http::{HeaderMap, HeaderValue, header};
+use md5::{Digest, Md5};
+use minfs_backup::remote::Response;
+use minfs_client::files::Files;
+use minfs_security::hex;
+
+use super::report::{ImportError, Result};
+use super::source::{Address, BREAKS, Source, SourceVersion, etag_in, length_of};
+use crate::handlers::checksums::checksums_in;
+use crate::handlers::fields::text_of;
+use crate::store::attributes::MAX_PARTS;
+use crate::store::checksums::{StoredChecksum, Summing};
+use crate::store::write::UploadBody;
+
+/// The number of parts whose sizes are asked for at once.
+const PARTS_AT_ONCE: usize = 8;
+
+/// One version at the source, and the way to it.
+#[derive(Clone, Copy)]
+pub(super) struct Download<'a> {
+    pub(super) source: &'a Source,
+    pub(super) limiter: &'a Files,
+    pub(super) address: &'a Address,
+    pub(super) version: &'a SourceVersion,
+}
+
+impl<'a> Download<'a> {
+    /// Fails unless `headers` are those of the version that was listed.
+    pub(super) fn check_same(self, headers: &HeaderMap) -> Result<()> {
+        let listed = self.version.etag.as_ref().filter(|etag| !etag.is_empty());
+        match (listed, etag_in(headers)) {
+            (Some(listed), Some(found)) if *listed != found && self.version.size > 0 => {
+                Err(ImportError::Changed)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn request(self, offset: u64) -> Result<Response> {
+        let mut headers = HeaderMap::new();
+        headers.insert("x-amz-checksum-mode", HeaderValue::from_static("ENABLED"));
+        if offset > 0 {
+            headers.extend(
+                format!("bytes={offset}-")
+                    .parse()
+                    .map(|range| (header::RANGE, range)),
+            );
+        }
+        let response = self.source.remote.get(self.address.as_str(), &headers).await?;
+        self.check_same(response.headers())?;
+        let range = text_of(response.headers(), "content-range").unwrap_or_default();
+        if offset > 0 && !range.starts_with(&format!("bytes {offset}-")) {
+            return Err(ImportError::Changed);
+        }
+        Ok(response)
+    }
+
+    /// Returns the headers and the content. If the connection breaks, the stream asks for the rest.
+    pub(super) async fn open(self) -> Result<(HeaderMap, BoxStream<'a, Result<Bytes>>)> {
+        let (head, body) = self.request(0).await?.into_parts();
+        let content = stream::try_unfold((body.bytes_stream(), 0), move |(mut body, offset)| async move {
+            for _ in 0..BREAKS {
+                match body.next().await {
+                    Some(Ok(piece)) => {
+                        let length = piece.len() as u64;
+                        self.limiter.wait_for_rate(length).await;
+                        return Ok(Some((piece, (body, offset + length))));
+                    }
+                    _ if offset >= self.version.size => return Ok(None),
+                    _ => body = self.request(offset).await?.into_body().bytes_stream(),
+                }
+            }
+            Err(ImportError::Refused(format!(
+                "the source stops sending it after {offset} bytes"
+            )))
+        });
+        Ok((head.headers, content.boxed()))
+    }
+
+    /// Returns the sizes of the parts of a multipart upload. The list is empty if the source does not tell them.
+    pub(super) async fn part_sizes(self) -> Result<Vec<u64>> {
+        let count = self
+            .version
+            .etag
+            .as_ref()
+            .and_then(|etag| etag.split_once('-')?.1.parse().ok());
+        let Some(count @ 1..=MAX_PARTS) = count else {
+            return Ok(Vec::new());
+        };
+        let sizes = stream::iter(1..=count).map(move |number| async move {
+            let headers = self
+                .source
+                .head(&self.address.with("partNumber", &number.to_string()))
+                .await?;
+            self.check_same(&headers)?;
+            Ok::<_, ImportError>(length_of(&headers).unwrap_or(0))
+        });
+        match sizes.buffered(PARTS_AT_ONCE).try_collect::<Vec<_>>().await {
+            Ok(sizes) if sizes.iter().copied().try_fold(0, u64::checked_add) == Some(self.version.size) => {
+                Ok(sizes)
+            }
+            Err(error) if !matches!(error.status(), Some(400 | 404 | 405 | 416 | 501)) => Err(error),
+            Ok(_) | Err(_) => Ok(Vec::new()),
+        }
+    }
+}
+
+/// Computes the ETag of a multipart upload: the MD5 of the parts' MD5s.
+struct PartsHash {
+    /// The bytes that each part still lacks, with the last part first.
+    left: Vec<u64>,
+    part: Md5,
+    all: Md5,
+}
+
+impl PartsHash {
+    fn add(&mut self, mut data: &[u8]) {
+        while let Some(left) = self.left.last_mut() {
+            let (taken, rest) = data.split_at(data.len().min(usize::try_from(*left).unwrap_or(usize::MAX)));
+            self.part.update(taken);
+            *left -= taken.len() as u64;
+            if *left > 0 {
+                return;
+            }
+            self.all.update(std::mem::take(&mut self.part).finalize());
+            self.left.pop();
+            data = rest;
+        }
+    }
+
+    fn end(mut self) -> String {
+        self.add(&[]);
+        hex(&self.all.finalize())
+    }
+}
+
+/// What the content is compared with.
+enum Proof {
+    Checksum(Summing, StoredChecksum),
+    Parts(Box<PartsHash>),
+    Md5,
+    Nothing,
+}
+
+/// The content of a version, as the store takes it.
+pub(super) struct Checked<'a> {
+    content: BoxStream<'a, Result<Bytes>>,
+    size: u64,
+    /// The ETag without the number of parts.
+    digest: &'a str,
+    proof: Proof,
+    /// Whether an ETag that does not match shows damage. With encryption, a server may make its ETags in another way.
+    pub(super) trusts_etag: bool,
+    is_proven: &'a AtomicBool,
+}
+
+impl<'a> Checked<'a> {
+    /// `is_proven` is set once the content has matched.
+    pub(super) fn new(
+        version: &'a SourceVersion,
+        headers: &HeaderMap,
+        parts: &[u64],
+        content: BoxStream<'a, Result<Bytes>>,
+        is_proven: &'a AtomicBool,
+    ) -> Self {
+        let etag = version.etag.as_deref().unwrap_or_default();
+        let digest = etag.split('-').next().unwrap_or_default();
+        let is_md5 = digest.len() == 32 && digest.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let is_encrypted = headers.contains_key("x-amz-server-side-encryption");
+        let is_composite = text_of(headers, "x-amz-checksum-type").is_some_and(|kind| kind == "COMPOSITE");
+        let checksum = checksums_in(headers)
+            .pop()
+            .filter(|checksum| !is_composite && !checksum.is_composite());
+        let proof = match checksum.and_then(|checksum| Some((Summing::new(&checksum.algorithm)?, checksum))) {
+            Some((summing, checksum)) => Proof::Checksum(summing, checksum),
+            None if is_md5 && digest == etag => Proof::Md5,
+            None if is_md5 && !parts.is_empty() => {
+                let left = parts.iter().rev().copied().collect();
+                Proof::Parts(Box::new(PartsHash {
+                    left,
+                    part: Md5::new(),
+                    all: Md5::new(),
+                }))
+            }
+            None => Proof::Nothing,
+        };
+        Checked {
+            content,
+            size: version.size,
+            digest,
+            proof,
+            trusts_etag: !is_encrypted,
+            is_proven,
+        }
+    }
+}
+
+impl Stream for Checked<'_> {
+    type Item = Result<Bytes>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let next = std::task::ready!(self.content.poll_next_unpin(context));
+        match (&next, &mut self.proof) {
+            (Some(Ok(piece)), Proof::Checksum(summing, _)) => summing.add(piece),
+            (Some(Ok(piece)), Proof::Parts(hash)) => hash.add(piece),
+            _ => (),
+        }
+        Poll::Ready(next)
+    }
+}
+
+impl UploadBody for Checked<'_> {
+    type Error = ImportError;
+
+    fn size(&self) -> Option<u64> {
+        Some(self.size)
+    }
+
+    fn needs_md5(&self) -> bool {
+        true
+    }
+
+    fn verify(self, md5: &str) -> Result<Option<StoredChecksum>> {
+        let matches = match self.proof {
+            _ if self.size == 0 => true,
+            Proof::Nothing => return Ok(None),
+            Proof::Md5 => self.digest.eq_ignore_ascii_case(md5),
+            Proof::Parts(hash) => self.digest.eq_ignore_ascii_case(&hash.end()),
+            Proof::Checksum(summing, expected) => {
+                if summing.end() != expected {
+                    return Err(ImportError::Mismatch("checksum"));
+                }
+                true
+            }
+        };
+        if !matches && self.trusts_etag {
+            return Err(ImportError::Mismatch(
+                "ETag. If the source's ETags are no MD5s, use --ignore-etags",
+            ));
+        }
+        self.is_proven.store(matches, Ordering::Relaxed);
+        Ok(None)
+    }
+}

@@ -1,0 +1,340 @@
+//! Translates the policies of one of MinIO's users into grants.
+//!
+//! A grant gives a right on a whole directory, so it is much coarser than a policy. Invariant: a right is granted only if
+//! the policies allow all its [main actions](MAIN) in the whole directory, and deny none of its actions anywhere in it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use minfs_client::proto::admin::Right;
+use minfs_client::proto::object_keys::{is_bucket_name, path_of};
+use serde_json::Value;
+
+use crate::policy::actions::{Action, Subject};
+use crate::policy::document::{ARN, list_of};
+use crate::policy::pattern::{Pattern, Syntax};
+
+/// The actions that reveal, change or delete content. The right to administer needs all actions.
+const MAIN: [Action; 4] = [
+    Action::GetObject,
+    Action::ListBucket,
+    Action::PutObject,
+    Action::DeleteObject,
+];
+
+/// The policies that apply to one key.
+pub(super) struct Policies<'a> {
+    /// The value of `${aws:username}`.
+    pub(super) user: &'a str,
+    /// Sets of statements. An action must be allowed by each set, as by a service account's policy and by its parent's.
+    pub(super) sets: Vec<Vec<&'a Value>>,
+}
+
+/// The result of a translation.
+#[derive(Default)]
+pub(super) struct Translation {
+    /// The rights, by path below the buckets' directory.
+    pub(super) grants: BTreeMap<String, Right>,
+    /// Descriptions of what the policies allow, and the grants do not.
+    pub(super) lost: BTreeSet<String>,
+    /// Whether a grant includes minor actions that the policies do not name.
+    pub(super) includes_minor_actions: bool,
+}
+
+fn matches(pattern: &str, text: &str) -> bool {
+    Pattern::new(
+        pattern,
+        Syntax {
+            wildcards: true,
+            variables: false,
+        },
+    )
+    .is_ok_and(|it| it.matches(text, None))
+}
+
+/// Returns whether `pattern` matches every text that begins with `prefix`.
+fn covers(pattern: &str, prefix: &str) -> bool {
+    pattern.ends_with('*') && !pattern.contains("${") && matches(pattern, prefix)
+}
+
+/// Returns the part of `pattern` before its first wildcard or variable.
+fn fixed(pattern: &str) -> &str {
+    pattern.split(['*', '?', '$']).next().unwrap_or_default()
+}
+
+fn names(statement: &Value, action: &str) -> bool {
+    let action = format!("s3:{action}").to_ascii_lowercase();
+    let has = |field: &Value| {
+        list_of(field)
+            .iter()
+            .filter_map(Value::as_str)
+            .any(|it| matches(&it.to_ascii_lowercase(), &action))
+    };
+    has(&statement["Action"]) || statement.get("NotAction").is_some_and(|others| !has(others))
+}
+
+// In these functions, a *place* is `bucket/`, `bucket/folder/`, or the empty text for all buckets.
+impl Policies<'_> {
+    fn texts(&self, field: &Value) -> Vec<String> {
+        let texts = list_of(field).iter().filter_map(Value::as_str);
+        let user = Some(self.user)
+            .filter(|name| !name.contains(['*', '?']))
+            .unwrap_or("${}");
+        texts
+            .map(|text| text.trim_start_matches(ARN).replace("${aws:username}", user))
+            .collect()
+    }
+
+    fn allows(
+        &self,
+        statement: &Value,
+        (action, name, subject): (Action, &str, Subject),
+        place: &str,
+    ) -> bool {
+        let (bucket, folder) = place.split_once('/').unwrap_or_default();
+        // MinIO also lets `bucket/*` stand for the bucket itself.
+        let is_meant = |resource: &String| match subject {
+            Subject::Bucket if !place.is_empty() => {
+                matches(resource, bucket) || matches(resource, &format!("{bucket}/"))
+            }
+            Subject::Bucket | Subject::Object => covers(resource, place),
+        };
+        let conditions = statement["Condition"].as_object().into_iter().flatten();
+        let mut conditions = conditions.flat_map(|(operator, keys)| {
+            keys.as_object()
+                .into_iter()
+                .flatten()
+                .map(move |it| (operator, it))
+        });
+        let always_hold = conditions.all(|(operator, (key, values))| {
+            let is_prefix = action == Action::ListBucket && operator == "StringLike" && key == "s3:prefix";
+            is_prefix && self.texts(values).iter().any(|prefix| covers(prefix, folder))
+        });
+        statement["Effect"] == "Allow"
+            && names(statement, name)
+            && always_hold
+            && self.texts(&statement["Resource"]).iter().any(is_meant)
+    }
+
+    fn may_deny(&self, statement: &Value, action: &str, place: &str) -> bool {
+        let overlaps = |resource: &String| {
+            let begin = if fixed(resource) == resource {
+                format!("{}/", resource.trim_end_matches('/'))
+            } else {
+                fixed(resource).to_owned()
+            };
+            begin.starts_with(place) || place.starts_with(&begin)
+        };
+        let resources = self.texts(&statement["Resource"]);
+        statement["Effect"] != "Allow"
+            && names(statement, action)
+            && (resources.is_empty() || resources.iter().any(overlaps))
+    }
+
+    fn is_allowed(&self, action: (Action, &str, Subject), place: &str) -> bool {
+        self.sets
+            .iter()
+            .all(|set| set.iter().any(|it| self.allows(it, action, place)))
+    }
+
+    fn has_right(&self, right: Right, place: &str) -> bool {
+        // To administer all buckets would include the users and the servers, and a folder has no settings.
+        if right == Right::Administer && place.matches('/').count() != 1 {
+            return false;
+        }
+        Action::ALL
+            .iter()
+            .filter(|(action, ..)| action.right() <= right)
+            .all(|&action| {
+                let is_needed = right == Right::Administer
+                    || MAIN.contains(&action.0)
+                    || place.is_empty() && action.0 == Action::DeleteBucket;
+                (!is_needed || self.is_allowed(action, place))
+                    && !self
+                        .sets
+                        .iter()
+                        .flatten()
+                        .any(|it| self.may_deny(it, action.1, place))
+            })
+    }
+
+    /// Returns the places that `resource` names as a whole. A wildcard in the bucket's name means each of `buckets`.
+    fn places(resource: &str, buckets: &[String]) -> Vec<String> {
+        let (name, key) = resource.split_once('/').unwrap_or((resource, "*"));
+        let folder = match key.strip_suffix('*').filter(|folder| fixed(folder) == *folder) {
+            Some("") => String::new(),
+            Some(folder) => format!("{}/", folder.strip_suffix('/').unwrap_or(folder)),
+            None => return Vec::new(),
+        };
+        let named = Some(name).filter(|name| is_bucket_name(name));
+        let meant = buckets
+            .iter()
+            .map(String::as_str)
+            .filter(|bucket| matches(name, bucket))
+            .chain(named);
+        meant
+            .map(|bucket| format!("{bucket}/{folder}"))
+            .chain((resource == "*").then(String::new))
+            .collect()
+    }
+
+    /// `buckets` are the buckets of the source.
+    pub(super) fn translate(&self, buckets: &[String]) -> Translation {
+        let resources = self
+            .sets
+            .iter()
+            .flatten()
+            .flat_map(|it| self.texts(&it["Resource"]));
+        let mut rights = BTreeMap::<String, Right>::new();
+        let mut result = Translation::default();
+        for place in BTreeSet::from_iter(resources.flat_map(|it| Self::places(&it, buckets))) {
+            let found = [Right::Administer, Right::Write, Right::Read]
+                .into_iter()
+                .find(|right| self.has_right(*right, &place));
+            let is_new = |right: &Right| {
+                !rights
+                    .iter()
+                    .any(|(above, given)| place.starts_with(above) && given >= right)
+            };
+            let Some(right) = found.filter(is_new) else {
+                continue;
+            };
+            let mut included = Action::ALL.iter().filter(|(action, ..)| action.right() <= right);
+            result.includes_minor_actions |= included.any(|action| !self.is_allowed(*action, &place));
+            result
+                .grants
+                .insert(place.strip_suffix('/').map(path_of).unwrap_or_default(), right);
+            rights.insert(place, right);
+        }
+        for statement in self
+            .sets
+            .last()
+            .into_iter()
+            .flatten()
+            .filter(|it| it["Effect"] == "Allow")
+        {
+            result.lost.extend(self.lost(statement, &rights));
+        }
+        result
+    }
+
+    /// Describes what `statement` allows beyond `rights`.
+    fn lost(&self, statement: &Value, rights: &BTreeMap<String, Right>) -> Vec<String> {
+        let mut lost = Vec::new();
+        if self
+            .texts(&statement["Action"])
+            .iter()
+            .any(|action| action.starts_with("admin:"))
+        {
+            lost.push("MinIO's admin API".to_owned());
+        }
+        if statement.get("NotResource").is_some() {
+            lost.push("a statement with NotResource".to_owned());
+        }
+        for resource in self.texts(&statement["Resource"]) {
+            let is_bucket = is_bucket_name(&resource);
+            let begin = if is_bucket {
+                format!("{resource}/")
+            } else {
+                fixed(&resource).to_owned()
+            };
+            let is_lost = |&&(action, name, subject): &&(Action, &str, Subject)| {
+                // Listing a bucket is worth something only where the user may read.
+                let reaches = |place: &str| {
+                    begin.starts_with(place) || subject == Subject::Bucket && place.starts_with(&begin)
+                };
+                let matters = MAIN.contains(&action)
+                    || action.right() == Right::Administer
+                        && self.texts(&statement["Action"]).contains(&format!("s3:{name}"));
+                matters
+                    && !(is_bucket && subject == Subject::Object)
+                    && names(statement, name)
+                    && !rights
+                        .iter()
+                        .any(|(place, right)| reaches(place) && *right >= action.right())
+            };
+            let actions = Vec::from_iter(Action::ALL.iter().filter(is_lost).map(|(_, name, _)| *name));
+            if !actions.is_empty() {
+                lost.push(format!("{} on all of {resource}", actions.join(", ")));
+            }
+        }
+        lost
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Translates statements of the form `EFFECT ACTION,… RESOURCE,…`. Returns the grants, and whether anything is lost.
+    fn translated(sets: &[&[&str]]) -> (String, bool) {
+        let statement = |text: &&str| {
+            let words = Vec::from_iter(text.split(' '));
+            let list = |at: usize, prefix: &str| {
+                Vec::from_iter(words[at].split(',').map(|it| format!("{prefix}{it}")))
+            };
+            let condition = words
+                .get(3)
+                .map(|prefix| json!({"StringLike": {"s3:prefix": prefix}}));
+            json!({"Effect": words[0], "Action": list(1, "s3:"), "Resource": list(2, ARN), "Condition": condition})
+        };
+        let sets = Vec::from_iter(sets.iter().map(|set| Vec::from_iter(set.iter().map(statement))));
+        let policies = Policies {
+            user: "ann",
+            sets: sets.iter().map(Vec::from_iter).collect(),
+        };
+        let result = policies.translate(&["one".to_owned(), "one2".to_owned()]);
+        let grants = Vec::from_iter(
+            result
+                .grants
+                .iter()
+                .map(|(path, right)| format!("{right:?}{path}")),
+        );
+        (grants.join(" "), !result.lost.is_empty())
+    }
+
+    #[test]
+    fn a_right_needs_all_its_main_actions_and_no_denial() {
+        let cases: [(&[&str], &str, bool); 11] = [
+            (&["Allow * *"], "Write Administer/one Administer/one2", false),
+            (&["Allow * one/*"], "Administer/one", false),
+            (&["Allow GetObject *"], "", true),
+            (&["Allow PutObject *"], "", true),
+            (
+                &["Allow GetObject,PutObject,ListBucket one,one/*"],
+                "Read/one",
+                true,
+            ),
+            (&["Allow *Object,ListBucket one,one/*"], "Write/one", false),
+            (&["Allow * one,one/*.jpg"], "", true),
+            (
+                &["Allow * *", "Deny GetObject one/secret"],
+                "Administer/one2",
+                true,
+            ),
+            (&["Allow * one/*", "Deny DeleteObject *"], "Read/one", true),
+            (
+                &["Allow * one/${aws:username}/*", "Allow ListBucket one ann/*"],
+                "Write/one/ann",
+                false,
+            ),
+            (&["Allow * one/ann/*", "Allow ListBucket one bob/*"], "", true),
+        ];
+        for (statements, grants, is_lost) in cases {
+            assert_eq!(
+                translated(&[statements]),
+                (grants.to_owned(), is_lost),
+                "{statements:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_service_account_gets_no_more_than_its_parent() {
+        assert_eq!(
+            translated(&[&["Allow Get*,List* one/*"], &["Allow * *"]]).0,
+            "Read/one"
+        );
+    }
+}

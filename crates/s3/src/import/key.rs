@@ -1,0 +1,362 @@
+//! Brings the versions of one key up to date.
+//!
+//! The source's versions are taken from the oldest to the latest. Each is looked for behind the previous one in the
+//! cluster's list. One that is not there is copied, and so becomes the latest. All that follow it must then be copied,
+//! too, and their earlier copies are deleted at the end. That puts a version into its place which an earlier run could
+//! not read.
+//!
+//! Invariants:
+//!
+//! - Without `--overwrite`, nothing is stored on top of a version that was written at MinFS. Each write has the expected
+//!   latest version as its precondition.
+//! - Only imported versions are deleted: after they were copied again, or with `--delete` after the source has said that
+//!   it lacks them.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use minfs_client::proto::object_keys::NULL;
+use minfs_client::proto::v1::{Condition, DeleteObject, ObjectVersion};
+use minfs_client::{Error, Operation, Reason};
+
+use super::listing::{Pair, SourceKeys, record_of};
+use super::report::{Event, ImportError, Result};
+use super::run::Run;
+use super::source::SourceVersion;
+use super::version::{Memo, Version, has_own_tags};
+use crate::store::attributes::{Attributes, etag_of, is_token};
+use crate::store::clock::now_ms;
+use crate::store::conditions::{ETags, WritePrecondition, condition_of};
+use crate::store::error::StoreError;
+use crate::store::{delete, list};
+
+/// How often a key is listed and tried, if it changes meanwhile.
+const ATTEMPTS: usize = 4;
+
+/// Imports one key, and reports what happens to each of its versions. Fails only if the run must end.
+pub(super) fn import(run: Arc<Run>, mut pair: Pair) -> BoxFuture<'static, Result<()>> {
+    Box::pin(async move {
+        let mut left = ATTEMPTS;
+        loop {
+            left -= 1;
+            match attempt(&run, &mut pair, left == 0).await {
+                Err(error) if error.may_pass() && left > 0 => (),
+                Err(error) => return run.fail(run.name(&pair.key, NULL), error).await,
+                Ok(()) => return Ok(()),
+            }
+        }
+    })
+}
+
+async fn attempt(run: &Run, pair: &mut Pair, is_last: bool) -> Result<()> {
+    let key = &pair.key;
+    let theirs = match pair.theirs.take() {
+        Some(listed) => listed,
+        None => versions_at_source(run, key).await?,
+    };
+    let ours = match pair.ours.take() {
+        Some(listed) => listed,
+        None => match list::versions_of(&run.session, &run.bucket, key).await {
+            Err(StoreError::NoSuchBucket(_)) if run.options.dry_run => Vec::new(),
+            listed => listed?,
+        },
+    };
+    if theirs.is_empty() && ours.is_empty() && pair.is_named {
+        return Err(ImportError::refused("the source has no such object"));
+    }
+    let mut walk = Walk::new(run, key, ours);
+    let mut failures = Vec::new();
+    for (index, version) in theirs.iter().enumerate() {
+        match walk.bring(version, &theirs[index + 1..]).await {
+            Ok(()) => (),
+            Err(error) if error.ends_the_run() || error.may_pass() && !is_last => return Err(error),
+            // Do not wait for each further version, if the whole source is away.
+            Err(error) if error.is_unanswered() => run.fail(run.name(key, &version.id), error).await?,
+            Err(error) => failures.push((run.name(key, &version.id), error)),
+        }
+    }
+    for (what, error) in failures {
+        run.fail(what, error).await?;
+    }
+    walk.remove_others(&theirs).await
+}
+
+async fn versions_at_source(run: &Run, key: &str) -> Result<Vec<SourceVersion>> {
+    let first = SourceKeys::new(&run.source, &run.bucket, run.has_versions, key)
+        .next()
+        .await?;
+    match first {
+        Some((listed, versions)) if listed == key => Ok(versions),
+        Some(_) | None => Ok(Vec::from_iter(run.source.current(&run.bucket, key).await?)),
+    }
+}
+
+fn etag(version: &ObjectVersion) -> Option<String> {
+    version
+        .node
+        .as_ref()
+        .map(|node| etag_of(node, &Attributes::of(node)))
+}
+
+/// Returns whether `ours` was imported from `theirs`.
+fn is_copy(ours: &ObjectVersion, theirs: &SourceVersion) -> bool {
+    let Some(record) = record_of(ours).filter(|record| record.id == theirs.id) else {
+        return false;
+    };
+    if theirs.id != NULL {
+        return true;
+    }
+    // Without a listing, the source tells only whole seconds.
+    let times = [record.modified_ms, theirs.modified_ms];
+    let is_same_time =
+        times[0] == times[1] || times[0] / 1000 == times[1] / 1000 && times.iter().any(|ms| ms % 1000 == 0);
+    let is_same_content = match (&ours.node, &theirs.etag) {
+        (Some(node), Some(listed)) => {
+            node.size == theirs.size && (node.size == 0 || !is_token(listed) || etag(ours) == theirs.etag)
+        }
+        (node, listed) => node.is_none() && listed.is_none(),
+    };
+    is_same_time && is_same_content
+}
+
+fn expecting(etag: Option<String>) -> WritePrecondition {
+    etag.map_or(WritePrecondition::Nothing, |etag| {
+        WritePrecondition::Tagged(Some(ETags::OneOf(vec![etag])), None)
+    })
+}
+
+/// The state of the walk through the versions of one key.
+struct Walk<'a> {
+    run: &'a Run,
+    key: &'a str,
+    /// The cluster's versions behind the last one that was matched, newest first.
+    ahead: Vec<ObjectVersion>,
+    /// The cluster's versions that the walk has passed without a match.
+    passed: Vec<ObjectVersion>,
+    /// The source's ids of the versions that are in their place.
+    placed: Vec<&'a str>,
+    /// What the latest version in the cluster must be.
+    latest: WritePrecondition,
+    /// Whether the previous version of the source is missing in the cluster.
+    has_gap: bool,
+}
+
+impl<'a> Walk<'a> {
+    fn new(run: &'a Run, key: &'a str, mut ours: Vec<ObjectVersion>) -> Self {
+        if !run.has_versions {
+            // The older entries are history. They only show whether somebody has deleted an imported object.
+            let was_imported = ours.iter().any(|it| it.node.is_some() && record_of(it).is_some());
+            ours.truncate(1);
+            ours.retain(|it| it.node.is_some() || was_imported && record_of(it).is_none());
+        }
+        let latest = expecting(ours.first().and_then(etag));
+        Walk {
+            run,
+            key,
+            ahead: ours,
+            passed: Vec::new(),
+            placed: Vec::new(),
+            latest,
+            has_gap: false,
+        }
+    }
+
+    /// Finds or copies `theirs`, which the versions `later` follow.
+    async fn bring(&mut self, theirs: &'a SourceVersion, later: &[SourceVersion]) -> Result<()> {
+        // The same lifecycle rule can have deleted the object on both sides.
+        let is_same_deletion = |ours: &ObjectVersion| {
+            theirs.etag.is_none()
+                && later.is_empty()
+                && ours.node.is_none()
+                && ours.is_latest
+                && record_of(ours).is_none()
+        };
+        let found = self
+            .ahead
+            .iter()
+            .rposition(|ours| is_copy(ours, theirs) || is_same_deletion(ours));
+        if let Some(index) = found {
+            let checked = self.check(theirs, &self.ahead[index]).await;
+            if !(matches!(checked, Err(ImportError::Differs(_))) && self.run.options.overwrite) {
+                self.passed.extend(self.ahead.drain(index..).skip(1));
+                self.placed.push(&theirs.id);
+                self.has_gap = false;
+                return checked;
+            }
+        }
+        let follows_gap = std::mem::replace(&mut self.has_gap, true);
+        self.check_free(theirs, later)?;
+        let stored = self.copy(theirs, follows_gap).await?;
+        self.run
+            .tell(Event::Copied(self.run.name(self.key, &theirs.id), theirs.size));
+        self.passed.append(&mut self.ahead);
+        self.placed.push(&theirs.id);
+        self.has_gap = false;
+        match stored.filter(|_| self.run.options.verify) {
+            Some(stored) => Version::new(self.run, self.key, theirs)?.verify(stored).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Updates and verifies a version that an earlier run has copied.
+    async fn check(&self, theirs: &SourceVersion, ours: &ObjectVersion) -> Result<()> {
+        let mut event = Event::Unchanged;
+        if let Some(node) = &ours.node {
+            let version = Version::new(self.run, self.key, theirs)?;
+            if version.update(node).await? {
+                event = Event::Updated(self.run.name(self.key, &theirs.id));
+            }
+            if self.run.options.verify {
+                version.verify(ours.stored).await?;
+            }
+        }
+        self.run.tell(Event::Passed(theirs.size));
+        self.run.tell(event);
+        Ok(())
+    }
+
+    /// Fails unless `theirs` may become the latest version.
+    fn check_free(&self, theirs: &SourceVersion, later: &[SourceVersion]) -> Result<()> {
+        let successor = self
+            .ahead
+            .iter()
+            .rfind(|ours| later.iter().any(|it| is_copy(ours, it)));
+        let is_locked =
+            |ours: &ObjectVersion| ours.node.as_ref().is_some_and(|node| node.object_lock.is_some());
+        if successor.is_some() && self.ahead.iter().any(is_locked) {
+            return Err(ImportError::refused(
+                "it cannot be put before the locked versions that follow it",
+            ));
+        }
+        if self.run.options.overwrite {
+            return Ok(());
+        }
+        let Some(latest) = self.ahead.first() else {
+            return Ok(());
+        };
+        let is_own = record_of(latest).is_none();
+        let was_erased = successor
+            .and_then(record_of)
+            .is_some_and(|record| !Memo::of(record).follows_gap);
+        match &latest.node {
+            _ if was_erased => Err(ImportError::conflict("it was deleted")),
+            None if is_own => Err(ImportError::conflict("the object was deleted")),
+            Some(_) if is_own => Err(ImportError::conflict("the object was written")),
+            Some(node) if theirs.id == NULL && has_own_tags(node) => {
+                Err(ImportError::conflict("its tags were changed"))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Makes `theirs` the latest version. Returns its stamp if it has content.
+    async fn copy(&mut self, theirs: &SourceVersion, follows_gap: bool) -> Result<Option<u64>> {
+        if self.run.options.dry_run {
+            return Ok(None);
+        }
+        if theirs.etag.is_none() {
+            let condition =
+                condition_of(&self.run.session, (&self.run.bucket, self.key), &self.latest).await?;
+            self.mark_deleted(Memo::of_marker(follows_gap).record(theirs), condition)
+                .await?;
+            self.latest = expecting(None);
+            return Ok(None);
+        }
+        let (stored, etag) = Version::new(self.run, self.key, theirs)?
+            .copy(&self.latest, follows_gap)
+            .await?;
+        self.latest = expecting(Some(etag));
+        Ok(Some(stored))
+    }
+
+    async fn mark_deleted(&self, imported: Vec<u8>, condition: Option<Condition>) -> Result<()> {
+        let Run { session, bucket, .. } = self.run;
+        let delete = DeleteObject {
+            bucket: Some(session.bucket_target(bucket)),
+            key: self.key.to_owned(),
+            condition,
+            imported,
+        };
+        match session.client().change(Operation::DeleteObject(delete)).await {
+            Err(error)
+                if matches!(
+                    error.reason(),
+                    Some(Reason::ConditionFailed | Reason::AlreadyExists)
+                ) =>
+            {
+                Err(StoreError::ConditionFailed.into())
+            }
+            answer => Ok(answer.map(drop)?),
+        }
+    }
+
+    /// Deals with the imported versions that have matched none of `theirs`.
+    async fn remove_others(&self, theirs: &[SourceVersion]) -> Result<()> {
+        let run = self.run;
+        for ours in self.passed.iter().chain(self.ahead.iter().rev()) {
+            let Some(record) = record_of(ours) else { continue };
+            let name = run.name(self.key, record.id);
+            let removed = if self.placed.contains(&record.id) && run.has_versions {
+                self.remove(ours).await
+            } else if theirs.iter().any(|it| it.id == record.id) || self.is_at_source(record.id).await? {
+                continue;
+            } else if run.options.delete {
+                self.remove(ours)
+                    .await
+                    .map(|()| run.tell(Event::Deleted(name.clone())))
+            } else {
+                run.tell(Event::Kept(name));
+                continue;
+            };
+            if let Err(error) = removed {
+                run.fail(format!("the deletion of {name}"), error).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks the source for a version, because a listing can leave out what exists.
+    async fn is_at_source(&self, id: &str) -> Result<bool> {
+        match self.run.source.head(&self.run.address(self.key, id)?).await {
+            Err(error) if error.status() == Some(404) => Ok(false),
+            // This is the answer for a delete marker.
+            Err(error) if error.status() == Some(405) => Ok(true),
+            answer => answer.map(|_| true),
+        }
+    }
+
+    async fn remove(&self, ours: &ObjectVersion) -> Result<()> {
+        let Run {
+            session,
+            bucket,
+            options,
+            has_versions,
+            ..
+        } = self.run;
+        if options.dry_run {
+            return Ok(());
+        }
+        if *has_versions {
+            let deletion = delete::version_deletion(session, bucket, self.key, ours.stored);
+            match session.client().change(Operation::DeleteVersion(deletion)).await {
+                Ok(_) | Err(Error::NotFound(_)) => (),
+                Err(error) => return Err(error.into()),
+            }
+        } else {
+            // The record tells a later run that nobody at MinFS has deleted the object.
+            let marker = SourceVersion {
+                id: NULL.to_owned(),
+                modified_ms: now_ms(),
+                size: 0,
+                etag: None,
+            };
+            let condition = ours.node.as_ref().map(|node| Condition {
+                version: node.version,
+            });
+            self.mark_deleted(Memo::default().record(&marker), condition)
+                .await?;
+        }
+        delete::tidy(session, bucket, vec![self.key.to_owned()]).await;
+        Ok(())
+    }
+}

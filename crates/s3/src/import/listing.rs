@@ -1,0 +1,326 @@
+//! Lists a bucket at the source and in the cluster, and pairs their keys. It holds about one page of each side.
+//!
+//! Invariant: the pairing only saves requests. Where one listing lacks a key, or is out of order, that side of the pair
+//! is unknown, and `key` looks it up.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
+
+use minfs_client::proto::imported::Imported;
+use minfs_client::proto::object_keys::NULL;
+use minfs_client::proto::v1::ObjectVersion;
+use percent_encoding::percent_decode_str;
+use serde::Deserialize;
+
+use super::report::{Event, ImportError, Listener, Result};
+use super::source::{Address, Source, SourceVersion, milliseconds, parse};
+use crate::store::attributes::imported;
+use crate::store::error::StoreError;
+use crate::store::list::{self, ListParameters};
+use crate::store::session::Session;
+
+/// The number of keys that are remembered after only the cluster has listed them.
+const MAX_PASSED: usize = 10_000;
+
+#[derive(Deserialize)]
+struct Page {
+    #[serde(rename = "$value", default)]
+    elements: Vec<Element>,
+}
+
+/// An element of `ListBucketResult` or `ListVersionsResult`. s3s would lose the order of versions and delete markers.
+#[derive(Deserialize)]
+enum Element {
+    Contents(Entry),
+    Version(Entry),
+    DeleteMarker(Entry),
+    EncodingType(String),
+    IsTruncated(bool),
+    NextContinuationToken(String),
+    NextKeyMarker(String),
+    NextVersionIdMarker(String),
+    #[serde(other)]
+    Other,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Entry {
+    key: String,
+    last_modified: String,
+    version_id: Option<String>,
+    is_latest: Option<bool>,
+    e_tag: Option<String>,
+    size: Option<u64>,
+}
+
+/// The keys of a bucket at the source, each with all its versions.
+pub(super) struct SourceKeys<'a> {
+    source: &'a Source,
+    first_page: Address,
+    next_page: Option<Address>,
+    /// The listed versions of each key, newest first, each with whether it is the latest.
+    keys: BTreeMap<String, Vec<(bool, SourceVersion)>>,
+    /// The key of which the next page may have further versions.
+    open_key: Option<String>,
+    /// The bytes that were listed since the caller has last reset this count.
+    listed_bytes: u64,
+}
+
+impl<'a> SourceKeys<'a> {
+    pub(super) fn new(source: &'a Source, bucket: &str, has_versions: bool, prefix: &str) -> Self {
+        let address = Address::of_bucket(bucket)
+            .with("encoding-type", "url")
+            .with("prefix", prefix);
+        let first_page = if has_versions {
+            address.with("versions", "")
+        } else {
+            address.with("list-type", "2")
+        };
+        SourceKeys {
+            source,
+            next_page: Some(first_page.clone()),
+            first_page,
+            keys: BTreeMap::new(),
+            open_key: None,
+            listed_bytes: 0,
+        }
+    }
+
+    /// Returns the next key, and its versions from the oldest to the latest.
+    pub(super) async fn next(&mut self) -> Result<Option<(String, Vec<SourceVersion>)>> {
+        loop {
+            let complete = self
+                .keys
+                .keys()
+                .find(|key| self.open_key.as_ref() != Some(key))
+                .cloned();
+            if let Some((key, mut versions)) = complete.and_then(|key| self.keys.remove_entry(&key)) {
+                // A page repeats versions if the one at which it should begin has been deleted.
+                let mut seen = HashSet::new();
+                versions.retain(|(_, version)| seen.insert(version.id.clone()));
+                // Some servers list all delete markers after all versions.
+                versions.sort_by_key(|(is_latest, version)| Reverse((*is_latest, version.modified_ms)));
+                return Ok(Some((
+                    key,
+                    versions.into_iter().rev().map(|(_, version)| version).collect(),
+                )));
+            }
+            let Some(address) = self.next_page.take() else {
+                return Ok(None);
+            };
+            self.add(parse(&self.source.text(&address).await?)?)?;
+            if self.next_page.as_ref().is_some_and(|next| {
+                [&address, &self.first_page]
+                    .iter()
+                    .any(|it| it.as_str() == next.as_str())
+            }) {
+                return Err(ImportError::refused(
+                    "the source does not say where its listing goes on",
+                ));
+            }
+        }
+    }
+
+    fn add(&mut self, page: Page) -> Result<()> {
+        let is_encoded = page
+            .elements
+            .iter()
+            .any(|it| matches!(it, Element::EncodingType(name) if name == "url"));
+        let decoded = |key: String| {
+            if is_encoded {
+                percent_decode_str(&key.replace('+', " "))
+                    .decode_utf8_lossy()
+                    .into_owned()
+            } else {
+                key
+            }
+        };
+        let mut next = self.first_page.clone();
+        let mut is_truncated = None;
+        let mut marked_key = None;
+        for element in page.elements {
+            let is_marker = matches!(element, Element::DeleteMarker(_));
+            match element {
+                Element::Contents(entry) | Element::Version(entry) | Element::DeleteMarker(entry) => {
+                    let version = SourceVersion {
+                        id: entry
+                            .version_id
+                            .filter(|id| !id.is_empty())
+                            .unwrap_or_else(|| NULL.to_owned()),
+                        modified_ms: milliseconds(&entry.last_modified)?.max(0),
+                        size: entry.size.unwrap_or(0),
+                        etag: (!is_marker)
+                            .then(|| entry.e_tag.unwrap_or_default().trim_matches('"').to_owned()),
+                    };
+                    self.listed_bytes += version.size;
+                    self.keys
+                        .entry(decoded(entry.key))
+                        .or_default()
+                        .push((entry.is_latest == Some(true), version));
+                }
+                Element::IsTruncated(said) => is_truncated = Some(said),
+                Element::NextContinuationToken(token) => next = next.with("continuation-token", &token),
+                Element::NextKeyMarker(key) => {
+                    next = next.with("key-marker", marked_key.insert(decoded(key)))
+                }
+                Element::NextVersionIdMarker(id) if !id.is_empty() => {
+                    next = next.with("version-id-marker", &id)
+                }
+                Element::NextVersionIdMarker(_) | Element::EncodingType(_) | Element::Other => (),
+            }
+        }
+        let is_truncated =
+            is_truncated.ok_or_else(|| ImportError::refused("the source's answer is not a listing"))?;
+        self.next_page = is_truncated.then_some(next);
+        // MinIO appends its own text to the marker.
+        let last_key = marked_key
+            .filter(|key| self.keys.contains_key(key))
+            .or_else(|| self.keys.keys().next_back().cloned());
+        self.open_key = last_key.filter(|_| is_truncated);
+        Ok(())
+    }
+}
+
+/// The versions in the cluster's bucket, in the order of their keys.
+struct OwnKeys<'a> {
+    session: &'a Session,
+    bucket: &'a str,
+    next_page: Option<ListParameters>,
+    versions: VecDeque<ObjectVersion>,
+}
+
+impl OwnKeys<'_> {
+    async fn peek(&mut self) -> Result<Option<&str>> {
+        while self.versions.is_empty()
+            && let Some(wanted) = self.next_page.take()
+        {
+            let (found, next) = match list::list_versions(self.session, self.bucket, &wanted).await {
+                // A dry run creates no bucket.
+                Err(StoreError::NoSuchBucket(_)) => break,
+                page => page?,
+            };
+            self.versions = found.into();
+            self.next_page = next.map(|after| ListParameters { after, ..wanted });
+        }
+        Ok(self.versions.front().map(|version| version.key.as_str()))
+    }
+
+    /// Takes the versions of `key`, if they come next.
+    async fn take(&mut self, key: &str) -> Result<Vec<ObjectVersion>> {
+        let mut versions = Vec::new();
+        while self.peek().await? == Some(key) {
+            versions.extend(self.versions.pop_front());
+        }
+        Ok(versions)
+    }
+}
+
+/// A key, with what the listings have shown of it. `None` means that this side is unknown.
+pub(super) struct Pair {
+    pub(super) key: String,
+    /// The versions at the source, oldest first.
+    pub(super) theirs: Option<Vec<SourceVersion>>,
+    /// The versions in the cluster, newest first.
+    pub(super) ours: Option<Vec<ObjectVersion>>,
+    /// Whether the user has named this key.
+    pub(super) is_named: bool,
+}
+
+/// All keys that either side lists, or that the user has named.
+pub(super) struct Pairs<'a> {
+    theirs: SourceKeys<'a>,
+    ours: OwnKeys<'a>,
+    waiting: Option<(String, Vec<SourceVersion>)>,
+    /// The greatest key that was returned.
+    reached: String,
+    /// Keys that were returned without the source's side. A listing that is out of order shows them later.
+    passed: BTreeSet<String>,
+    named: BTreeSet<String>,
+}
+
+impl<'a> Pairs<'a> {
+    pub(super) fn new(
+        source: &'a Source,
+        session: &'a Session,
+        bucket: &'a str,
+        has_versions: bool,
+        named: BTreeSet<String>,
+    ) -> Self {
+        let first_page = ListParameters {
+            limit: 1000,
+            with_all_attributes: true,
+            ..ListParameters::default()
+        };
+        Pairs {
+            theirs: SourceKeys::new(source, bucket, has_versions, ""),
+            ours: OwnKeys {
+                session,
+                bucket,
+                next_page: Some(first_page),
+                versions: VecDeque::new(),
+            },
+            waiting: None,
+            reached: String::new(),
+            passed: BTreeSet::new(),
+            named,
+        }
+    }
+
+    pub(super) async fn next(&mut self, listener: &Listener) -> Result<Option<Pair>> {
+        loop {
+            if self.waiting.is_none() {
+                self.waiting = self.theirs.next().await?;
+                listener(Event::Listed(std::mem::take(&mut self.theirs.listed_bytes)));
+            }
+            let is_first = |own: &&str| self.waiting.as_ref().is_none_or(|(key, _)| *own < key.as_str());
+            if let Some(key) = self.ours.peek().await?.filter(is_first).map(str::to_owned) {
+                let ours = self.ours.take(&key).await?;
+                if key <= self.reached {
+                    continue;
+                }
+                if self.passed.len() == MAX_PASSED {
+                    self.passed.pop_first();
+                }
+                if ours.iter().any(|version| record_of(version).is_some()) {
+                    self.passed.insert(key.clone());
+                    return Ok(Some(self.pair(key, None, Some(ours))));
+                }
+                self.reached = key;
+                continue;
+            }
+            let Some((key, theirs)) = self.waiting.take() else {
+                return Ok(self.named.first().cloned().map(|key| self.pair(key, None, None)));
+            };
+            if !self.passed.remove(&key) {
+                let ours = Some(self.ours.take(&key).await?).filter(|_| key > self.reached);
+                return Ok(Some(self.pair(key, Some(theirs), ours)));
+            }
+        }
+    }
+
+    fn pair(
+        &mut self,
+        key: String,
+        theirs: Option<Vec<SourceVersion>>,
+        ours: Option<Vec<ObjectVersion>>,
+    ) -> Pair {
+        if key > self.reached {
+            self.reached.clone_from(&key);
+        }
+        Pair {
+            is_named: self.named.remove(&key),
+            key,
+            theirs,
+            ours,
+        }
+    }
+}
+
+/// Returns the origin of a version or a delete marker in the cluster, or `None` if it was not imported.
+pub(super) fn record_of(version: &ObjectVersion) -> Option<Imported<'_>> {
+    match &version.node {
+        Some(node) => imported(node),
+        None => Imported::parse(&version.imported, version.stored),
+    }
+}

@@ -1,0 +1,217 @@
+//! Copies buckets from another S3 server into the cluster. `minfs import` calls [`Import`].
+//!
+//! The import keeps no state beside the data. Each version that it stores has a
+//! [record](minfs_client::proto::imported) of its origin, which is committed with the version. So a run can be killed at
+//! any point, and a later run can tell imported versions from those that were written at MinFS.
+//!
+//! A module imports only modules before it in this list.
+//!
+//! 1. `report`: the events and the errors of an import
+//! 2. `source`: the requests to the other server
+//! 3. `listing`: the keys of a bucket on both sides
+//! 4. `download`: reads a version, and checks it against its ETag or checksum
+//! 5. `run`: the options, and what all work on one bucket shares
+//! 6. `version`: copies, updates and verifies one version
+//! 7. `key`: decides what to do with the versions of one key
+//! 8. `bucket`: copies the settings of a bucket
+//! 9. `grants`: translates the policies of MinIO's users
+//! 10. [`users`]: reads MinIO's export of its users
+
+mod bucket;
+mod download;
+mod grants;
+mod key;
+mod listing;
+mod report;
+mod run;
+mod source;
+pub mod users;
+mod version;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use minfs_client::files::{Files, TransferOptions};
+use minfs_client::proto::imported::Imported;
+use minfs_client::proto::object_keys::is_bucket_name;
+use minfs_client::proto::v1::{Condition, DeleteObject};
+use minfs_client::{Error, Operation, Reason};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+
+use self::listing::Pairs;
+pub use self::report::{Event, Listener};
+use self::report::{ImportError, Result};
+pub use self::run::Options;
+use self::run::Run;
+use self::source::Source;
+use crate::store::session::{Session, Store};
+
+/// The number of keys that are worked on at once.
+const KEYS_AT_ONCE: usize = 64;
+
+/// The number of large versions that are transferred at once.
+const LARGE_AT_ONCE: usize = 6;
+
+/// The memory for blocks on their way to the DataServers, in MiB.
+const BLOCK_MEMORY: usize = 80;
+
+/// An import from one server.
+pub struct Import {
+    source: Arc<Source>,
+    session: Session,
+    limiter: Files,
+    options: Options,
+    listener: Listener,
+}
+
+impl Import {
+    /// Prepares an import from the server at `url` into the buckets below `root`. `files` supplies the client and the
+    /// limit for the rate.
+    ///
+    /// # Errors
+    /// Fails if `url` is not that of a server, or if the environment has no credentials for it.
+    pub fn new(
+        url: &str,
+        files: Files,
+        root: String,
+        options: Options,
+        listener: Listener,
+    ) -> Result<Self, String> {
+        let transfers = TransferOptions {
+            jobs: BLOCK_MEMORY,
+            job_bytes: 1 << 20,
+            ..TransferOptions::default()
+        };
+        let unlimited = Files::new(files.client().linearizable(), transfers);
+        Ok(Import {
+            source: Arc::new(Source::open(url)?),
+            session: Store::session_of_command(unlimited, BLOCK_MEMORY, root),
+            limiter: files,
+            options,
+            listener,
+        })
+    }
+
+    /// Lists the buckets of the source.
+    ///
+    /// # Errors
+    /// Fails if the source does not answer, or refuses the key.
+    pub fn buckets(&self) -> BoxFuture<'_, minfs_client::Result<Vec<String>>> {
+        Box::pin(async { Ok(self.source.buckets().await?) })
+    }
+
+    /// Returns the id of the access key that reads the source.
+    pub async fn key_id(&self) -> Option<String> {
+        self.source.remote.key_id().await
+    }
+
+    /// Returns whether the source has answered as a MinIO so far.
+    pub fn is_minio(&self) -> bool {
+        self.source.is_minio()
+    }
+
+    /// Imports the bucket `name`, with the `further` keys that its listing may not show. The listener learns of all that
+    /// does not come across.
+    ///
+    /// # Errors
+    /// Fails only if the source or the cluster cannot be used any more.
+    pub fn bucket<'a>(
+        &'a self,
+        name: &'a str,
+        further: BTreeSet<String>,
+    ) -> BoxFuture<'a, minfs_client::Result<()>> {
+        Box::pin(async move {
+            self.check_format().await?;
+            match self.copy_bucket(name, further).await {
+                Err(error) if error.is_unanswered() || error.ends_the_run() => Err(error.into()),
+                Err(error) => {
+                    (self.listener)(Event::Failed {
+                        what: name.to_owned(),
+                        why: error.to_string(),
+                    });
+                    Ok(())
+                }
+                Ok(()) => Ok(()),
+            }
+        })
+    }
+
+    /// Fails unless the MetaServers store the records of an import. The condition keeps the probes from changing anything.
+    async fn check_format(&self) -> minfs_client::Result<()> {
+        let probe = |imported| {
+            self.session
+                .client()
+                .change(Operation::DeleteObject(DeleteObject {
+                    bucket: Some("/".into()),
+                    key: "import".to_owned(),
+                    condition: Some(Condition { version: 1 }),
+                    imported,
+                }))
+        };
+        let record = Imported {
+            stamp: 0,
+            modified_ms: 0,
+            memo: "",
+            id: "",
+        };
+        let is_raised = match probe(record.bytes()).await {
+            Err(error @ (Error::Unavailable(_) | Error::OutcomeUnknown(_))) => return Err(error),
+            Err(error @ Error::Denied(_)) if error.reason() != Some(Reason::PermissionDenied) => {
+                return Err(error);
+            }
+            answer => answer.err().and_then(|error| error.reason()) != Some(Reason::FormatNotRaised),
+        };
+        // Release 0.6.0 ignores the record, so it does not refuse a wrong one.
+        if !is_raised
+            || !matches!(
+                probe(vec![0]).await,
+                Err(Error::InvalidArgument(_) | Error::Denied(_))
+            )
+        {
+            return Err(Error::FailedPrecondition(
+                "an import needs MetaServers that are newer than release 0.6.0".to_owned(),
+            ));
+        }
+        Ok(())
+    }
+
+    async fn copy_bucket(&self, name: &str, further: BTreeSet<String>) -> Result<()> {
+        if !is_bucket_name(name) {
+            return Err(ImportError::refused("that is not the name of a bucket"));
+        }
+        let kind = bucket::Kind::read(&self.source, name).await?;
+        let run = Arc::new(Run {
+            source: self.source.clone(),
+            session: self.session.clone(),
+            limiter: self.limiter.clone(),
+            options: self.options,
+            listener: self.listener.clone(),
+            bucket: name.to_owned(),
+            has_versions: kind.versioning.is_some(),
+            has_lock: kind.lock.is_some(),
+            large: Semaphore::new(LARGE_AT_ONCE),
+        });
+        bucket::begin(&run, &kind).await?;
+        let mut pairs = Pairs::new(&run.source, &run.session, name, run.has_versions, further);
+        let mut running = JoinSet::new();
+        loop {
+            let next = pairs.next(&run.listener).await;
+            let most = if matches!(next, Ok(Some(_))) {
+                KEYS_AT_ONCE - 1
+            } else {
+                0
+            };
+            while running.len() > most
+                && let Some(ended) = running.join_next().await
+            {
+                ended.map_err(ImportError::refused)??;
+            }
+            match next? {
+                Some(pair) => drop(running.spawn(key::import(run.clone(), pair))),
+                None => return bucket::finish(&run, &kind).await,
+            }
+        }
+    }
+}

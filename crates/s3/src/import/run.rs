@@ -1,0 +1,84 @@
+//! The options of an import, and what all work on one bucket shares.
+
+use std::sync::Arc;
+
+use minfs_client::files::Files;
+use minfs_client::proto::object_keys::NULL;
+use tokio::sync::Semaphore;
+
+use super::report::{Event, ImportError, Listener, Result};
+use super::source::{Address, Source};
+use crate::store::session::Session;
+
+/// What an import may do.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Options {
+    /// Report what would be done, and change nothing.
+    pub dry_run: bool,
+    /// Delete the imported versions that the source has deleted.
+    pub delete: bool,
+    /// Replace what was written or changed at MinFS.
+    pub overwrite: bool,
+    /// Compare all bytes of both sides.
+    pub verify: bool,
+    /// Accept content that does not match its ETag.
+    pub ignore_etags: bool,
+}
+
+/// The import of one bucket.
+pub(super) struct Run {
+    pub(super) source: Arc<Source>,
+    pub(super) session: Session,
+    /// Limits the rate at which the source is read.
+    pub(super) limiter: Files,
+    pub(super) options: Options,
+    pub(super) listener: Listener,
+    pub(super) bucket: String,
+    /// Whether the source's bucket has, or has had, versioning.
+    pub(super) has_versions: bool,
+    pub(super) has_lock: bool,
+    /// Limits the number of large transfers, and thereby the memory.
+    pub(super) large: Semaphore,
+}
+
+impl Run {
+    pub(super) fn tell(&self, event: Event) {
+        (self.listener)(event);
+    }
+
+    /// Returns how reports name a version.
+    pub(super) fn name(&self, key: &str, id: &str) -> String {
+        if id == NULL {
+            format!("{}/{key}", self.bucket)
+        } else {
+            format!("{}/{key} (version {id})", self.bucket)
+        }
+    }
+
+    pub(super) fn address(&self, key: &str, id: &str) -> Result<Address> {
+        Address::of_object(&self.bucket, key, Some(id).filter(|_| self.has_versions))
+    }
+
+    /// Reports that `what` has not come across.
+    ///
+    /// # Errors
+    /// Fails instead if the whole source or the cluster is away.
+    pub(super) async fn fail(&self, what: String, error: ImportError) -> Result<()> {
+        let bucket = Address::of_bucket(&self.bucket);
+        if error.ends_the_run()
+            || error.is_unanswered()
+                && self
+                    .source
+                    .head(&bucket)
+                    .await
+                    .is_err_and(|it| it.is_unanswered())
+        {
+            return Err(error);
+        }
+        self.tell(Event::Failed {
+            what,
+            why: error.to_string(),
+        });
+        Ok(())
+    }
+}

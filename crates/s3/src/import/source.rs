@@ -1,0 +1,232 @@
+//! The requests to the server from which buckets are imported.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use http::HeaderMap;
+use minfs_backup::remote::Remote;
+use minfs_client::proto::object_keys::NULL;
+use percent_encoding::utf8_percent_encode;
+use s3s::dto::Tagging;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use super::report::{ImportError, Result};
+use crate::handlers::configuration::from_xml;
+use crate::handlers::fields::{text_of, url_encoded};
+use crate::presign::IN_QUERY;
+
+/// How often in a row the body of an answer may break off.
+pub(super) const BREAKS: usize = 6;
+
+/// A version or a delete marker at the source.
+#[derive(Debug, Clone)]
+pub(super) struct SourceVersion {
+    pub(super) id: String,
+    pub(super) modified_ms: i64,
+    pub(super) size: u64,
+    /// The ETag without its quotes, or `None` for a delete marker.
+    pub(super) etag: Option<String>,
+}
+
+/// The path and the query of a request.
+#[derive(Debug, Clone)]
+pub(super) struct Address(String);
+
+impl Address {
+    pub(super) fn of_bucket(bucket: &str) -> Self {
+        Address(format!("/{bucket}"))
+    }
+
+    pub(super) fn of_object(bucket: &str, key: &str, version: Option<&str>) -> Result<Self> {
+        // The HTTP library resolves such parts, and would ask for another object.
+        if key.split('/').any(|part| part == "." || part == "..") {
+            return Err(ImportError::refused(
+                "the import cannot ask for a key with the part . or ..",
+            ));
+        }
+        let object = Address(format!("/{bucket}/{}", url_encoded(key)));
+        Ok(version.map_or_else(|| object.clone(), |id| object.with("versionId", id)))
+    }
+
+    /// Returns this address with one more query parameter.
+    pub(super) fn with(&self, name: &str, value: &str) -> Self {
+        let separator = if self.0.contains('?') { '&' } else { '?' };
+        Address(format!(
+            "{}{separator}{name}={}",
+            self.0,
+            utf8_percent_encode(value, IN_QUERY)
+        ))
+    }
+
+    pub(super) fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+/// The other server, and what its answers have shown about it.
+pub(super) struct Source {
+    pub(super) remote: Remote,
+    is_minio: AtomicBool,
+    lacks_tags: AtomicBool,
+}
+
+impl Source {
+    pub(super) fn open(url: &str) -> Result<Self, String> {
+        Ok(Source {
+            remote: Remote::open(url)?,
+            is_minio: AtomicBool::new(false),
+            lacks_tags: AtomicBool::new(false),
+        })
+    }
+
+    pub(super) fn is_minio(&self) -> bool {
+        self.is_minio.load(Relaxed)
+    }
+
+    /// Returns the body of the answer to a `GET`.
+    pub(super) async fn text(&self, address: &Address) -> Result<String> {
+        for _ in 0..BREAKS {
+            let (head, body) = self
+                .remote
+                .get(address.as_str(), &HeaderMap::new())
+                .await?
+                .into_parts();
+            // A reverse proxy replaces `Server`, but passes the other two on. AWS sends no `X-Xss-Protection`.
+            let is_minio = text_of(&head.headers, "server").is_some_and(|name| name.starts_with("MinIO"))
+                || head.headers.contains_key("x-amz-id-2") && head.headers.contains_key("x-xss-protection");
+            self.is_minio.fetch_or(is_minio, Relaxed);
+            if let Ok(bytes) = body.bytes().await {
+                return String::from_utf8(bytes.into())
+                    .map_err(|_| ImportError::refused("the source's answer is not UTF-8"));
+            }
+        }
+        Err(ImportError::refused("the source's answer keeps breaking off"))
+    }
+
+    /// Returns a subresource such as `policy`, or `None` if it is not set, or the server does not have the feature.
+    pub(super) async fn setting(&self, of: &Address, name: &str) -> Result<Option<String>> {
+        match self.text(&of.with(name, "")).await {
+            Err(ImportError::Source(failure))
+                if matches!(failure.status, Some(404 | 405 | 501)) && failure.code != "NoSuchBucket" =>
+            {
+                Ok(None)
+            }
+            // Some servers ignore a subresource that they do not know, and list the bucket.
+            text => {
+                Ok(Some(text?).filter(|text| !text.trim().is_empty() && !text.contains("<ListBucketResult")))
+            }
+        }
+    }
+
+    pub(super) async fn buckets(&self) -> Result<Vec<String>> {
+        #[derive(Deserialize)]
+        #[serde(rename_all = "PascalCase")]
+        struct Page {
+            buckets: Buckets,
+            continuation_token: Option<String>,
+        }
+        #[derive(Deserialize)]
+        struct Buckets {
+            #[serde(rename = "Bucket", default)]
+            all: Vec<Bucket>,
+        }
+        #[derive(Deserialize)]
+        struct Bucket {
+            #[serde(rename = "Name")]
+            name: String,
+        }
+        let first = Address::of_bucket("");
+        let mut address = first.clone();
+        let mut names = Vec::new();
+        loop {
+            let page: Page = parse(&self.text(&address).await?)?;
+            names.extend(page.buckets.all.into_iter().map(|bucket| bucket.name));
+            match page.continuation_token.filter(|token| !token.is_empty()) {
+                Some(token) => address = first.with("continuation-token", &token),
+                None => return Ok(names),
+            }
+        }
+    }
+
+    pub(super) async fn head(&self, address: &Address) -> Result<HeaderMap> {
+        Ok(self.remote.head(address.as_str()).await?.into_parts().0.headers)
+    }
+
+    /// Returns the current version of an object without a listing, or `None` if there is none.
+    pub(super) async fn current(&self, bucket: &str, key: &str) -> Result<Option<SourceVersion>> {
+        let headers = match self.head(&Address::of_object(bucket, key, None)?).await {
+            Err(error) if error.status() == Some(404) => return Ok(None),
+            headers => headers?,
+        };
+        let modified =
+            text_of(&headers, "last-modified").and_then(|date| httpdate::parse_http_date(&date).ok());
+        let (Some(modified), Some(size)) = (modified, length_of(&headers)) else {
+            return Err(ImportError::refused("the source names no time or no size"));
+        };
+        Ok(Some(SourceVersion {
+            id: text_of(&headers, "x-amz-version-id").unwrap_or_else(|| NULL.to_owned()),
+            modified_ms: 1000 * OffsetDateTime::from(modified).unix_timestamp(),
+            size,
+            etag: Some(etag_in(&headers).unwrap_or_default()),
+        }))
+    }
+
+    /// Returns the tags of the version that has answered with these `headers`.
+    pub(super) async fn tags(
+        &self,
+        address: &Address,
+        headers: &HeaderMap,
+    ) -> Result<BTreeMap<String, String>> {
+        // Other servers leave the count out, at least in answers to `HEAD`.
+        let has_none = self.is_minio() && !headers.contains_key("x-amz-tagging-count");
+        if has_none || self.lacks_tags.load(Relaxed) {
+            return Ok(BTreeMap::new());
+        }
+        match self.text(&address.with("tagging", "")).await {
+            Err(error) if matches!(error.status(), Some(405 | 501)) => self.lacks_tags.store(true, Relaxed),
+            Err(error) if error.status() == Some(404) && !headers.contains_key("x-amz-tagging-count") => (),
+            text => return tags_in(&text?),
+        }
+        Ok(BTreeMap::new())
+    }
+}
+
+/// Parses a document whose unknown elements do not matter.
+pub(super) fn parse<T: DeserializeOwned>(xml: &str) -> Result<T> {
+    quick_xml::de::from_str(xml).map_err(|why| {
+        ImportError::Refused(format!(
+            "the source's answer is not that of an S3 server ({:.200})",
+            why.to_string()
+        ))
+    })
+}
+
+pub(super) fn tags_in(xml: &str) -> Result<BTreeMap<String, String>> {
+    let tags = from_xml::<Tagging>(xml)?.tag_set.into_iter();
+    Ok(tags
+        .map(|tag| (tag.key.unwrap_or_default(), tag.value.unwrap_or_default()))
+        .collect())
+}
+
+/// Parses a time in the format of RFC 3339 into Unix milliseconds.
+pub(super) fn milliseconds(text: &str) -> Result<i64> {
+    let time = OffsetDateTime::parse(text, &Rfc3339)
+        .map_err(|_| ImportError::Refused(format!("{text:?} is not a time")))?;
+    Ok(1000 * time.unix_timestamp() + i64::from(time.millisecond()))
+}
+
+pub(super) fn etag_in(headers: &HeaderMap) -> Option<String> {
+    Some(
+        text_of(headers, "etag")?
+            .trim_start_matches("W/")
+            .trim_matches('"')
+            .to_owned(),
+    )
+}
+
+pub(super) fn length_of(headers: &HeaderMap) -> Option<u64> {
+    text_of(headers, "content-length")?.parse().ok()
+}

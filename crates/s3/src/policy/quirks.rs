@@ -1,0 +1,27 @@
+//! The ways in which a bucket can behave as in MinIO, instead of as in AWS. `minfs import` and `minfs apply` set them.
+
+use serde::{Deserialize, Serialize};
+
+/// One behaviour of MinIO on which an application may rely.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Quirk {
+    /// An upload may have an ACL, but no ACL gives access.
+    IgnoreAcls,
+    /// Unless the bucket has CORS rules, pages of every origin may send requests.
+    AllowAnyOrigin,
+    /// Slashes at the beginning of a key are dropped.
+    DropLeadingSlash,
+    /// The bucket policy applies only to unsigned requests.
+    AnonymousPolicy,
+}
+
+impl Quirk {
+    /// All quirks, which a bucket from MinIO has.
+    pub const ALL: [Quirk; 4] = [
+        Quirk::IgnoreAcls,
+        Quirk::AllowAnyOrigin,
+        Quirk::DropLeadingSlash,
+        Quirk::AnonymousPolicy,
+    ];
+}

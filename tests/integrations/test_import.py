@@ -1,0 +1,33 @@
+"""`minfs import`, with another MinFS as the source. leaving_minio.py runs the same tests with a real MinIO."""
+
+import subprocess
+import unittest
+
+import imports
+from sites import Server, own_host
+
+
+class FromMinfs(imports.ImportCases, unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        source = Server()
+        cls.old, cls.url = source.s3, source.endpoint
+
+    def test_mistakes_are_named(self):
+        for arguments, code, said in [
+            ([f"{self.url}/bucket"], 2, "Name its buckets after it"),
+            ([f"http://{own_host()}:1"], 6, "Connection refused"),
+            ([self.url, "missing"], 1, "NoSuchBucket"),
+            ([self.url, "--iam", __file__], 2, "mc admin cluster iam export"),
+        ]:
+            done = subprocess.run(**imports.command(self.site, *arguments), timeout=60)
+            self.assertEqual(done.returncode, code, done)
+            self.assertIn(said, done.stdout + done.stderr)
+
+    def test_a_key_is_not_mistaken_for_another(self):
+        bucket = self.bucket()
+        for key in ("a", "a/b", "a//c", "/d", "x/../a"):
+            self.old.put_object(Bucket=bucket, Key=key, Body=key)
+        self.assertEqual(self.imported(bucket, failures=1)["failed"][0]["what"], f"{bucket}/x/../a")
+        self.assertEqual(imports.described(self.new, bucket), imports.described(self.old, bucket)[:-1])

@@ -1,0 +1,125 @@
+"""What applications and Compose files that were written for MinIO rely on."""
+
+import json
+import subprocess
+import unittest
+
+from botocore import auth
+from imports import listed, send, send_signed, signed
+from sites import NUMBERS, Server, client, code_of, saved, servers
+
+
+class LikeMinio(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.site = Server(MINIO_DOMAIN="example.com")
+        cls.s3, cls.url = cls.site.s3, cls.site.endpoint
+
+    def bucket(self, **settings):
+        name = f"bucket-{next(NUMBERS)}"
+        self.site.minfs("apply", saved({"buckets": {name: settings}}))
+        self.s3.put_object(Bucket=name, Key="a b", Body=b"x", ACL="public-read", Tagging="k=v", Metadata={"colour": "red"})
+        return name, f"{self.url}/{name}"
+
+    def test_only_a_bucket_with_the_setting_behaves_as_in_minio(self):
+        for like_minio, statuses in [(True, [403, 200, 200]), (False, [200, 403, 404])]:
+            bucket, url = self.bucket(like_minio=like_minio)
+            preflight = {"Origin": "http://localhost:3000", "Access-Control-Request-Method": "PUT"}
+            answers = [send("GET", f"{url}/a%20b"), send("OPTIONS", f"{url}/a", preflight), send_signed("GET", f"{url}//a%20b")]
+            self.assertEqual([answer[0] for answer in answers], statuses)
+            self.assertEqual(b"is private" in self.site.minfs("public", f"/{bucket}"), like_minio)
+            self.assertEqual(b"ignore_acls" in self.site.minfs("stat", f"/{bucket}"), like_minio)
+            self.s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "/a b"}]})
+            self.assertEqual(listed(self.s3, bucket) == [], like_minio)
+
+    def test_a_slash_does_not_get_around_a_policy_that_applies_only_to_strangers(self):
+        bucket, url = self.bucket(like_minio=True)
+        statements = [{"Effect": effect, "Principal": "*", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{bucket}/{key}"}
+                      for effect, key in [("Allow", "*"), ("Deny", "a*")]]
+        self.s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": statements}))
+        self.assertEqual([ask("GET", f"{url}//a%20b")[0] for ask in (send, send_signed)], [403, 200])
+
+    def test_any_region_works_but_only_with_the_right_signature(self):
+        _, url = self.bucket()
+        for signer in (auth.S3SigV4Auth, auth.S3SigV4QueryAuth, auth.SigV4Auth):
+            for region in ("EU", "home_lab"):
+                how = {"region": region, "signer": signer}
+                self.assertEqual(send_signed("PUT", f"{url}/new", **how)[0], 200)
+                self.assertEqual(send_signed("PUT", f"{url}/new", key=(servers.KEY[0], "wrong"), **how)[0], 403)
+        request = signed("PUT", f"{url}/new", region="EU")
+        self.assertEqual(send("PUT", f"{url}/other", request.headers)[0], 403)
+        del request.headers["X-Amz-Content-SHA256"]
+        self.assertEqual(send("PUT", request.url, request.headers, b"forged")[0], 400)
+
+    def test_spellings_of_other_clients(self):
+        bucket, url = self.bucket()
+        self.assertEqual(send_signed("PUT", f"{url}/copy", {"x-amz-copy-source": f"{bucket}/a+b"})[0], 200)
+        self.assertEqual(send_signed("GET", f"{url}/copy", {"If-Unmodified-Since": "Mon, 2 Jan 2023 10:00:00 GMT"})[0], 412)
+        self.assertEqual(send_signed("PUT", f"{url}/c?response-content-type=a", signer=auth.S3SigV4QueryAuth)[0], 200)
+        metadata = {"subject": "=?iso-8859-1?Q?Gr=FC=DFe?="}
+        self.s3.put_object(Bucket=bucket, Key="mail", Metadata=metadata)
+        self.assertEqual(self.s3.head_object(Bucket=bucket, Key="mail")["Metadata"], metadata)
+
+    def test_an_extension_works_or_is_refused_by_name(self):
+        bucket, url = self.bucket()
+        for method, name in [("DELETE", "x-minio-force-delete"), ("PUT", "x-amz-meta-snowball-auto-extract"), ("GET", "x-minio-extract")]:
+            status, _, body = send_signed(method, f"{url}/a%20b", {name: "true"})
+            self.assertTrue(status == 501 and name.encode() in body, body)
+        self.s3.put_bucket_acl(Bucket=bucket, ACL="public-read")
+        for listing in (f"{url}?list-type=2&metadata=true", f"{url}?metadata=true&versions="):
+            self.assertIn(b"red</X-Amz-Meta-Colour></UserMetadata><UserTags>k=v<", send_signed("GET", listing)[2])
+            status, _, body = send("GET", listing)
+            self.assertTrue(status == 200 and b"k=v" not in body, body)
+        self.assertIn(b"minfs user", send_signed("PUT", f"{self.url}/minio/admin/v3/add-user")[2])
+        self.assertEqual({send("GET", f"{self.url}/minio/health/{name}")[0] for name in ("live", "ready", "cluster")}, {200})
+
+    def test_keys_that_minio_accepts_work(self):
+        key = ("Shop-user@x.y+1", "a wéak 1")
+        users = {"shop": {"grants": {"/": "read"}, "keys": {key[0]: {"secret_file": "secret"}}}}
+        file = saved({"users": users}, secret=key[1])
+        self.assertIn(b"weak", self.site.minfs("apply", file))
+        self.assertIn(b"nothing to change", self.site.minfs("apply", file))
+        self.assertIsNone(code_of(client("s3", self.url, key).list_buckets))
+
+    def test_variables_and_data_of_minio_are_named(self):
+        self.assertIn("MINIO_DOMAIN has no effect: use --domain", (servers.WORK / "servers.log").read_text())
+        data = servers.local_tree({".minio.sys/": ""})
+        done = subprocess.run([servers.PROGRAMS / "minfs", "server", data], capture_output=True, text=True, timeout=60)
+        self.assertIn("minfs import", done.stderr)
+        self.assertEqual(list(servers.read_tree(data)), [".minio.sys"])
+        # Release 0.6.0 has made sites in such directories.
+        site = Server()
+        site.kill()
+        (site.data / ".minio.sys").mkdir()
+        site.start()
+
+    def test_lifecycle_rules_keep_the_newest_versions_or_expire_all(self):
+        site = Server()
+        site.minfs("apply", saved({"buckets": {"rules": {"versioning": True}}}))
+        for key in ["all", "all-young", "newest"] * 4:
+            site.s3.put_object(Bucket="rules", Key=key, Body=key)
+        expire_all = "<Expiration><Days>{}</Days><ExpiredObjectAllVersions>true</ExpiredObjectAllVersions></Expiration>"
+        rules = [
+            "<Filter><ObjectSizeLessThan>4</ObjectSizeLessThan></Filter>" + expire_all.format(5),
+            "<Prefix>all-</Prefix>" + expire_all.format(50),
+            "<Prefix>n</Prefix><NoncurrentVersionExpiration><NewerNoncurrentVersions>2</NewerNoncurrentVersions></NoncurrentVersionExpiration>",
+        ]
+        url, writer = f"{site.endpoint}/rules?lifecycle=", site.add_user("writer", "write /rules")
+        for some, key, status in [(rules[:1], writer, 403), (rules[2:], writer, 403), (rules, site.key, 200)]:
+            body = "".join(f"<Rule><Status>Enabled</Status>{rule}</Rule>" for rule in some)
+            body = f"<LifecycleConfiguration>{body}</LifecycleConfiguration>".encode()
+            self.assertEqual(send_signed("PUT", url, body=body, key=key)[0], status)
+        self.assertIn(expire_all.format(50).encode(), send_signed("GET", url)[2])
+        # Ten days later, only an unsigned request is on time.
+        site.s3.put_bucket_acl(Bucket="rules", ACL="public-read")
+        site.environment = {"LD_PRELOAD": "/usr/$LIB/faketime/libfaketimeMT.so.1", "FAKETIME": "+10d", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+        for name in ("/a", "/b"):
+            site.kill()
+            site.start()
+            site.minfs("touch", name)
+
+        def keys():
+            found = client("s3", site.endpoint).list_object_versions(Bucket="rules")
+            return [one["Key"] for one in found["Versions"] + found.get("DeleteMarkers", [])]
+
+        servers.until("the rules are applied", lambda: keys() == ["all-young"] * 4 + ["newest"] * 3)
