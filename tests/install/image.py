@@ -135,6 +135,7 @@ def one_container(work):
     put("photos/a")
     put("logs/b")
     assert "SignatureDoesNotMatch" in s3("photos/a", secret="another-secret", code=22)
+    run("podman", "exec", "first", "mc", "ready", "local")
     assert run("podman", "exec", "first", "minfs", "cat", "/photos/a") == CONTENT
     stop("first")
     start("second", *minio, "--volume", "kept:/data")

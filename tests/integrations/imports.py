@@ -193,6 +193,18 @@ class ImportCases:
                 self.imported(bucket, "--delete", url=proxy.url)
                 self.assert_same(bucket)
 
+    def test_a_folder_object_a_lone_marker_and_an_ended_retention(self):
+        at = {"Bucket": self.bucket(ObjectLockEnabledForBucket=True)}
+        end = later(0) + datetime.timedelta(seconds=6)
+        self.old.put_object(**at, Key="ended", Body=b"x", ObjectLockMode="GOVERNANCE", ObjectLockRetainUntilDate=end)
+        self.old.put_object(**at, Key="folder/")
+        version = self.old.put_object(**at, Key="lone")["VersionId"]
+        self.old.delete_object(**at, Key="lone")
+        self.old.delete_object(**at, Key="lone", VersionId=version)
+        servers.until("the retention has ended", lambda: later(0) >= end)
+        self.assertEqual([self.imported(at["Bucket"])["copied"] for _ in range(2)], [3, 0])
+        self.assertEqual(described(self.new, at["Bucket"])[1:], described(self.old, at["Bucket"])[1:])
+
     def test_multipart_uploads_keep_their_etags_and_are_checked_by_them(self):
         bucket = self.bucket()
         put_in_parts(self.old, [(5 << 20) + 1, 7], Bucket=bucket, Key="large")
@@ -230,6 +242,20 @@ class ImportCases:
             self.assertEqual([self.read(bucket, key) for key in names], [b"own", "NoSuchKey", b"old", b"old", b"own"])
             self.imported(bucket, "--overwrite", "--delete")
             self.assertEqual([self.read(bucket, key) for key in names], [b"new", b"new", b"old", "NoSuchKey", b"own"])
+
+    def test_a_rehearsal_is_undone_only_on_request_and_a_renamed_folder_stays(self):
+        bucket, names = self.bucket(versioning=True), ["a", "b", "kept/c"]
+        for key in ("a", "b", "in/c"):
+            self.old.put_object(Bucket=bucket, Key=key, Body=b"old")
+        self.imported(bucket)
+        self.new.put_object(Bucket=bucket, Key="a", Body=b"test")
+        self.new.delete_object(Bucket=bucket, Key="b")
+        self.site.minfs("mv", f"/{bucket}/in", f"/{bucket}/kept")
+        self.imported(bucket, "--delete", failures=2)
+        self.assertEqual([self.read(bucket, key) for key in names], [b"test", "NoSuchKey", b"old"])
+        self.imported(bucket, "--delete", "--overwrite")
+        self.assertEqual([self.read(bucket, key) for key in names], [b"old"] * 3)
+        self.assertEqual((self.imported(bucket)["copied"], len(listed(self.new, bucket))), (0, 6))
 
     def test_a_copy_of_an_imported_object_has_its_own_time(self):
         bucket = self.bucket()

@@ -54,7 +54,9 @@ class Journey(unittest.TestCase):
         (old, url), site = peers.minio(), Server()
         peers.alias("old", url)
         peers.alias("new", site.endpoint)
-        home = servers.local_tree({"shop": policy("Allow * photos photos/*"), "most": policy("Allow * *", "Deny GetObject photos/u*")})
+        usual = [f"Allow {action} other other/*" for action in ("GetObject", "PutObject", "DeleteObject", "ListBucket")]
+        most = policy("Allow * *", "Deny GetObject photos/u*")
+        home = servers.local_tree({"shop": policy("Allow * photos photos/*", *usual), "most": most})
         done = peers.shell("""set -e
             mc mb --with-versioning old/photos; mc mb old/other; mc anonymous set download old/photos/public
             mc ilm rule add --noncurrent-expire-newer 3 old/photos; mc ilm rule add --expire-days 9 --expire-all-object-versions old/other
@@ -83,6 +85,8 @@ class Journey(unittest.TestCase):
             page = {"Origin": "http://localhost:3000"}
             answers = [send("OPTIONS", link, page | {"Access-Control-Request-Method": "PUT"}), send("PUT", link, page, b"y")]
             answers += [send("GET", f"{endpoint}/photos/{key}") for key in ("invoice", "public/a.jpg", "?prefix=public", "")]
+            link = f"{endpoint}/photos/public/a.jpg?response-content-disposition=attachment&versionId="
+            answers.append(send("GET", link + old.head_object(Bucket="photos", Key="public/a.jpg")["VersionId"]))
             got = s3.get_object(Bucket="photos", Key="/uploads/a.jpg")
             return ([(status // 100, headers["Access-Control-Allow-Origin"]) for status, headers, _ in answers],
                     [got[name] for name in ("ETag", "LastModified", "VersionId")], [one["Key"] for one in listed(s3, "photos")],
@@ -92,12 +96,14 @@ class Journey(unittest.TestCase):
 
         def allowed(endpoint, user):
             s3 = client("s3", endpoint, (user, "password"))
-            calls = [(call, bucket, {"Key": key}) for call in ("get_object", "put_object")
-                     for bucket, key in [("other", "a"), ("photos", "uploads/a.jpg")]] + [("list_objects", "other", {})]
+            calls = [(call, bucket, {"Key": key}) for call in ("get_object", "put_object", "delete_object_tagging")
+                     for bucket, key in [("other", "a"), ("photos", "uploads/a.jpg")]]
+            calls += [(call, "other", {}) for call in ("list_objects", "list_object_versions", "delete_bucket_lifecycle")]
             return {(call, bucket) for call, bucket, more in calls if code_of(getattr(s3, call), Bucket=bucket, **more) is None}
 
         for user in ("shop-user", "admin", "reader", "gone", "service"):
             self.assertLessEqual(allowed(site.endpoint, user), allowed(url, user), user)
+        self.assertEqual(allowed(site.endpoint, "shop-user"), allowed(url, "shop-user"))
         done = peers.shell("mc ready new && mc mb new/more && mc anonymous set download new/more && mc find new/photos --tags k=v")
         self.assertIn("public/a.jpg", done.stdout, done)
         self.assertIn("minfs user", peers.shell("mc admin user list new").stderr)

@@ -25,6 +25,12 @@ class FromMinfs(imports.ImportCases, unittest.TestCase):
             self.assertEqual(done.returncode, code, done)
             self.assertIn(said, done.stdout + done.stderr)
 
+    def test_a_deleted_bucket_is_reported(self):
+        source = Server(MINFS_BUCKETS="gone")
+        self.imported(url=source.endpoint)
+        source.s3.delete_bucket(Bucket="gone")
+        self.assertEqual(self.imported(url=source.endpoint, failures=1)["failed"][0]["what"], "the deletion of gone")
+
     def test_a_key_is_not_mistaken_for_another(self):
         bucket = self.bucket()
         for key in ("a", "a/b", "a//c", "/d", "x/../a"):

@@ -81,6 +81,15 @@ class LikeMinio(unittest.TestCase):
         self.assertIn(b"nothing to change", self.site.minfs("apply", file))
         self.assertIsNone(code_of(client("s3", self.url, key).list_buckets))
 
+    def test_a_user_can_be_limited_to_actions_and_sees_no_history(self):
+        bucket, url = self.bucket(like_minio=True)
+        key = self.site.add_user("limited", f"write /{bucket}")
+        for actions, status in [(["PutObject", "s3:ListBucketVersions"], 403), (["*"], 204)]:
+            self.site.minfs("apply", saved({"users": {"limited": {"s3_actions": {bucket: actions}}}}))
+            servers.until("the list applies", lambda status=status: send_signed("DELETE", f"{url}/a%20b?tagging=", key=key)[0] == status)
+            self.assertEqual(send_signed("PUT", f"{url}/a%20b", {"x-amz-tagging": "a=b"}, b"new", key=key)[0], 200)
+            self.assertEqual(send_signed("GET", f"{url}?versions=", key=key)[2].count(b"<Version>"), 1)
+
     def test_variables_and_data_of_minio_are_named(self):
         self.assertIn("MINIO_DOMAIN has no effect: use --domain", (servers.WORK / "servers.log").read_text())
         data = servers.local_tree({".minio.sys/": ""})

@@ -155,6 +155,11 @@ impl Remote {
         })
     }
 
+    /// Returns the URL of the server.
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
     /// Returns the id of the access key that signs the requests.
     pub async fn key_id(&self) -> Option<String> {
         Some(self.credentials.get_credential().await.ok()?.key_id.clone())

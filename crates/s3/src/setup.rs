@@ -1,7 +1,7 @@
 //! Plans the changes that make a bucket match its description in the file for `minfs apply`. The changes pass the same
 //! checks as S3 requests. This module only computes the steps, and sends no request.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use minfs_client::proto::object_keys::{LIFECYCLE, NOTIFICATION};
 use minfs_client::proto::v1::BucketLock;
@@ -13,6 +13,7 @@ use serde_json::Value;
 pub use crate::events::rules::Rule as Notification;
 use crate::events::{rules, targets::Webhooks};
 use crate::policy::access::AccessDocument;
+use crate::policy::actions::Action;
 use crate::policy::document::Policy;
 pub use crate::policy::quirks::Quirk;
 use crate::store::directories::set_attributes;
@@ -33,6 +34,30 @@ pub struct Wanted {
     pub policy: Option<Value>,
     /// The notification rules, which select the events that the bucket sends.
     pub notifications: Option<Vec<Notification>>,
+}
+
+/// The S3 actions to which a user is limited in one bucket. The list `["*"]` ends the limit.
+#[derive(Debug, serde::Deserialize)]
+#[serde(try_from = "Vec<String>")]
+pub struct ActionList(Option<String>);
+
+impl TryFrom<Vec<String>> for ActionList {
+    type Error = String;
+
+    fn try_from(typed: Vec<String>) -> Result<Self, String> {
+        let mut names = BTreeSet::new();
+        for name in typed.iter().map(|name| name.trim_start_matches("s3:")) {
+            match Action::ALL
+                .iter()
+                .find(|(_, known, _)| known.eq_ignore_ascii_case(name))
+            {
+                Some((_, known, _)) => names.insert(*known),
+                None if name == "*" => return Ok(ActionList(None)),
+                None => return Err(format!("S3 has no action {name}")),
+            };
+        }
+        Ok(ActionList(Some(Vec::from_iter(names).join(" "))))
+    }
 }
 
 /// The current state of a bucket and its cluster, with which a [`Wanted`] is compared.
@@ -231,24 +256,59 @@ impl Present<'_> {
         })
     }
 
-    /// Returns the step after which the bucket has exactly these quirks, and the bucket as it is then. Returns `None` if
-    /// nothing must change.
-    pub fn like_minio(&self, quirks: &BTreeSet<Quirk>) -> Option<(Step, Node)> {
-        let mut stored =
-            AccessDocument::of(&self.node.access).filter(|stored| stored.like_minio != *quirks)?;
-        stored.like_minio = quirks.clone();
+    /// Returns the step after which the bucket has these `quirks`, and limits these users to their actions. Also returns
+    /// the bucket as it is then. Returns `None` if nothing must change.
+    ///
+    /// # Errors
+    /// Fails if the bucket's access settings cannot be read.
+    pub fn access(
+        &self,
+        quirks: Option<&BTreeSet<Quirk>>,
+        limits: &BTreeMap<String, ActionList>,
+    ) -> Result<Option<(Step, Node)>, String> {
+        if quirks.is_none() && limits.is_empty() {
+            return Ok(None);
+        }
+        let old = self.stored_access()?;
+        let mut stored = old.clone();
+        let mut changes = Vec::new();
+        if let Some(quirks) = quirks.filter(|quirks| **quirks != old.like_minio) {
+            stored.like_minio.clone_from(quirks);
+            changes.push(format!("set like_minio to {}", serde_json::json!(quirks)));
+        }
+        stored.limited.retain(|_, users| {
+            users.retain(|user| !limits.contains_key(user));
+            !users.is_empty()
+        });
+        for (user, ActionList(names)) in limits {
+            if let Some(names) = names {
+                stored
+                    .limited
+                    .entry(names.clone())
+                    .or_default()
+                    .insert(user.clone());
+            }
+        }
+        changes.extend((stored.limited != old.limited).then(|| "set the s3_actions of users".to_owned()));
         let step = Step {
-            what: format!("set like_minio to {}", serde_json::json!(quirks)),
+            what: changes.join(", "),
             prunes: false,
             operations: vec![access::configuration(self.path, &stored)],
         };
-        Some((
-            step,
-            Node {
-                access: stored.bytes(),
-                ..self.node.clone()
-            },
-        ))
+        Ok((stored != old).then(|| {
+            (
+                step,
+                Node {
+                    access: stored.bytes(),
+                    ..self.node.clone()
+                },
+            )
+        }))
+    }
+
+    fn stored_access(&self) -> Result<AccessDocument, &'static str> {
+        AccessDocument::of(&self.node.access)
+            .ok_or("its access settings cannot be read; is a restore under way?")
     }
 
     /// Returns the step that sets or removes the bucket policy, or `None` if the bucket already has the desired policy.
@@ -258,8 +318,7 @@ impl Present<'_> {
     pub fn policy(&self, typed: Option<&Value>) -> Result<Option<Step>, String> {
         let wanted = typed.map(stored_policy);
         let wanted = wanted.as_ref();
-        let mut stored = AccessDocument::of(&self.node.access)
-            .ok_or("its access settings cannot be read; is a restore under way?")?;
+        let mut stored = self.stored_access()?;
         let old = stored
             .policy
             .as_deref()

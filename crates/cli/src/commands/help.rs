@@ -22,7 +22,7 @@ Transfer
   put          upload a file              get          download a file
   cp           copy files and trees       sync         copy only what differs
   share        make a download link       migrate      from the server in Go
-  import       buckets from MinIO or any other S3 server
+  import       from MinIO or other S3
 Change
   mkdir        create directories         touch        create empty files
   mv           rename or move             rm           delete

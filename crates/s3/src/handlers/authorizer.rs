@@ -151,10 +151,24 @@ impl InBucket<'_> {
         self.authorizer.call.user()
     }
 
+    /// Returns whether the user's `s3_actions` in this bucket lack `action`. As in MinIO, the tags of a new object count as
+    /// a part of its upload.
+    fn withholds(&self, action: Action) -> bool {
+        let is_of_upload =
+            action == Action::PutObjectTagging && self.authorizer.facts.operation != "PutObjectTagging";
+        !is_of_upload
+            && self
+                .user()
+                .is_some_and(|user| self.settings.access.stored.withholds(user, action))
+    }
+
     /// Evaluates the policy and the ACLs for one action. `object` is the object at `key`, if it has been looked up and
     /// exists.
     fn verdict(&self, action: Action, key: Option<&str>, object: Option<&Object>) -> Verdict {
         let (access, user) = (&self.settings.access, self.user());
+        if self.withholds(action) {
+            return Verdict::Deny;
+        }
         let resource = key.map(|key| format!("{}/{key}", self.name));
         let attributes = object.map(|object| &object.attributes);
         let question = Question {
@@ -234,6 +248,10 @@ impl InBucket<'_> {
     pub(crate) fn call_for(&self, verdicts: &[(Verdict, Action)]) -> S3Result<Call> {
         match verdicts.iter().min_by_key(|(verdict, _)| *verdict) {
             Some((Verdict::Allow, _)) => Ok(self.with_right_for(verdicts.iter().map(|(_, action)| *action))),
+            Some((Verdict::Deny, action)) if self.withholds(*action) => Err(s3_error!(
+                AccessDenied,
+                "the user's s3_actions in this bucket do not include {action:?}: see `minfs apply`"
+            )),
             Some((Verdict::Deny, action)) if self.user().is_some() => Err(s3_error!(
                 AccessDenied,
                 "the policy of the bucket denies s3:{action:?}"
@@ -340,6 +358,7 @@ impl InBucket<'_> {
         match refusal {
             Some(refusal) => refusal,
             None if self.user().is_some() || is_passing(&failure) || self.may_list(key) => failure.into(),
+            None if self.has(Quirk::AnonymousPolicy) => failure.into(),
             None => not_public(),
         }
     }

@@ -24,6 +24,7 @@ use crate::handlers::lock::lock_headers;
 use crate::handlers::properties::{STORED_HEADERS, headers_of, metadata_in};
 use crate::memory::Reserved;
 use crate::policy::actions::Action;
+use crate::policy::quirks::Quirk;
 use crate::store::error::StoreError;
 use crate::store::objects::{Find, Object, last_modified_ms};
 use crate::store::sealed::CustomerKey;
@@ -101,7 +102,12 @@ macro_rules! describe {
 
 /// Returns the response headers that describe an object. Query parameters such as `response-expires` override the
 /// stored values.
-fn wanted_headers(call: &Call, object: &Object, key: &str, uri: &Uri) -> S3Result<HeaderMap> {
+async fn wanted_headers(
+    call: &Call,
+    object: &Object,
+    (bucket, key): (&str, &str),
+    uri: &Uri,
+) -> S3Result<HeaderMap> {
     let mut headers = headers_of(&object.attributes, key);
     if call.user().is_some() {
         headers.extend(lock_headers(object));
@@ -116,7 +122,18 @@ fn wanted_headers(call: &Call, object: &Object, key: &str, uri: &Uri) -> S3Resul
         if let Some(header) = STORED_HEADERS.into_iter().find(|stored| Some(*stored) == header) {
             // Overrides need a signature. Otherwise anybody could craft a link that serves any public object as a web
             // page.
-            if call.user().is_none() {
+            let is_download =
+                header == "content-disposition" && value.split(';').next() == Some("attachment");
+            if call.user().is_none()
+                && !(is_download
+                    && call
+                        .session
+                        .bucket(bucket)
+                        .await?
+                        .access
+                        .stored
+                        .has(Quirk::AnonymousPolicy))
+            {
                 return Err(s3_error!(
                     InvalidRequest,
                     "only a signed request can have the parameter {name}"
@@ -229,7 +246,7 @@ pub(crate) async fn get_object(
     )
     .await?;
     let versioning = call.session.bucket(bucket).await?.versioning;
-    let mut headers = wanted_headers(&call, &object, &input.key, &request.uri)?;
+    let mut headers = wanted_headers(&call, &object, (bucket, key), &request.uri).await?;
     check_conditions(&request.headers, &object, versioning, &headers)?;
     let part = wanted_part(&object, range_of(&request.headers, &object), input.part_number)?;
     headers.extend(encryption_headers(&call, bucket, customer_key.as_ref()).await);
@@ -266,7 +283,7 @@ pub(crate) async fn head_object(
     )
     .await?;
     let versioning = call.session.bucket(bucket).await?.versioning;
-    let mut headers = wanted_headers(&call, &object, &input.key, &request.uri)?;
+    let mut headers = wanted_headers(&call, &object, (bucket, key), &request.uri).await?;
     check_conditions(&request.headers, &object, versioning, &headers)?;
     let part = wanted_part(&object, range_of(&request.headers, &object), input.part_number)?;
     headers.extend(encryption_headers(&call, bucket, customer_key.as_ref()).await);

@@ -4,6 +4,7 @@
 //! has changed it, and reports a conflict if somebody has changed it at MinFS, too.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use minfs_client::proto::object_keys::{BUCKET_TAGS, CORS, LIFECYCLE, VERSIONING};
 use minfs_client::proto::v1::BucketLock;
@@ -31,6 +32,9 @@ use crate::store::{access, buckets};
 
 /// The extended attribute of a bucket with the hashes of its imported settings, as JSON.
 const IMPORTED_SETTINGS: &str = "s3.imported.settings";
+
+/// The extended attribute of a bucket with the URL from which it was last imported, as JSON.
+const IMPORTED_FROM: &str = "s3.imported.from";
 
 /// The settings that are not imported: the subresource, an element that shows that it is set, and what to do.
 const LEFT_BEHIND: [(&str, &str, &str); 4] = [
@@ -234,6 +238,14 @@ async fn read(run: &Run, subresource: &str) -> Result<Option<String>> {
         .await
 }
 
+/// Returns whether `bucket` was last imported from `source`.
+pub(super) fn is_from(bucket: &Node, source: &Source) -> bool {
+    bucket
+        .extended
+        .get(IMPORTED_FROM)
+        .is_some_and(|json| parsed(json) == source.remote.url())
+}
+
 /// Creates the bucket, with the settings that must be in force before its objects arrive.
 pub(super) async fn begin(run: &Run, kind: &Kind) -> Result<()> {
     let Run {
@@ -250,6 +262,9 @@ pub(super) async fn begin(run: &Run, kind: &Kind) -> Result<()> {
             buckets::create_bucket(session, bucket, &AccessDocument::default(), false).await?;
         }
         run.tell(Event::Updated(format!("{bucket}: new bucket")));
+    }
+    if !options.dry_run && !is_from(&node(run).await?, &run.source) {
+        buckets::set_bucket(session, bucket, IMPORTED_FROM, Some(&run.source.remote.url())).await?;
     }
     set(run, "versioning", Setting::Versioning(kind.versioning)).await?;
     if kind.lock.is_some() && !options.dry_run && node(run).await?.bucket_lock.is_none() {
@@ -307,6 +322,14 @@ pub(super) async fn finish(run: &Run, kind: &Kind) -> Result<()> {
         .await?;
     }
     let stored = node(run).await?;
+    if run.has_encrypted.load(Ordering::Relaxed) && !stored.encryption_required {
+        let why = "the source encrypts objects, and MinFS stores them without that and refuses uploads that ask for it: see `minfs encrypt`";
+        run.fail(
+            format!("{bucket}: encryption of objects"),
+            ImportError::refused(why),
+        )
+        .await?;
+    }
     for (name, element, advice) in LEFT_BEHIND {
         let is_made_up_for = name == "encryption" && stored.encryption_required
             || stored.extended.contains_key(&format!("s3.{name}"));

@@ -2,6 +2,7 @@
 //!
 //! A grant gives a right on a whole directory, so it is much coarser than a policy. Invariant: a right is granted only if
 //! the policies allow all its [main actions](MAIN) in the whole directory, and deny none of its actions anywhere in it.
+//! Its other actions are withheld by a list of allowed actions, which each bucket stores.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,8 +37,8 @@ pub(super) struct Translation {
     pub(super) grants: BTreeMap<String, Right>,
     /// Descriptions of what the policies allow, and the grants do not.
     pub(super) lost: BTreeSet<String>,
-    /// Whether a grant includes minor actions that the policies do not name.
-    pub(super) includes_minor_actions: bool,
+    /// The allowed actions, for each bucket in which the grants would allow more.
+    pub(super) actions: BTreeMap<String, Vec<&'static str>>,
 }
 
 fn matches(pattern: &str, text: &str) -> bool {
@@ -106,11 +107,12 @@ impl Policies<'_> {
                 .map(move |it| (operator, it))
         });
         let always_hold = conditions.all(|(operator, (key, values))| {
-            let is_prefix = action == Action::ListBucket && operator == "StringLike" && key == "s3:prefix";
+            let is_prefix =
+                action.in_minio() == Action::ListBucket && operator == "StringLike" && key == "s3:prefix";
             is_prefix && self.texts(values).iter().any(|prefix| covers(prefix, folder))
         });
         statement["Effect"] == "Allow"
-            && names(statement, name)
+            && (names(statement, name) || names(statement, action.in_minio().name()))
             && always_hold
             && self.texts(&statement["Resource"]).iter().any(is_meant)
     }
@@ -143,11 +145,10 @@ impl Policies<'_> {
         }
         Action::ALL
             .iter()
-            .filter(|(action, ..)| action.right() <= right)
+            .filter(|(action, ..)| action.least_right() <= right)
             .all(|&action| {
-                let is_needed = right == Right::Administer
-                    || MAIN.contains(&action.0)
-                    || place.is_empty() && action.0 == Action::DeleteBucket;
+                // A future bucket has no list of actions.
+                let is_needed = right == Right::Administer || MAIN.contains(&action.0) || place.is_empty();
                 (!is_needed || self.is_allowed(action, place))
                     && !self
                         .sets
@@ -198,12 +199,16 @@ impl Policies<'_> {
             let Some(right) = found.filter(is_new) else {
                 continue;
             };
-            let mut included = Action::ALL.iter().filter(|(action, ..)| action.right() <= right);
-            result.includes_minor_actions |= included.any(|action| !self.is_allowed(*action, &place));
             result
                 .grants
                 .insert(place.strip_suffix('/').map(path_of).unwrap_or_default(), right);
             rights.insert(place, right);
+        }
+        for bucket in rights.keys().filter_map(|place| Some(place.split_once('/')?.0)) {
+            result.actions.extend(
+                self.actions_in(bucket, &rights)
+                    .map(|names| (bucket.to_owned(), names)),
+            );
         }
         for statement in self
             .sets
@@ -215,6 +220,34 @@ impl Policies<'_> {
             result.lost.extend(self.lost(statement, &rights));
         }
         result
+    }
+
+    /// Returns the actions that the policies allow wherever `rights` allow them in `bucket`. Returns `None` if those are
+    /// all that `rights` allow.
+    fn actions_in(&self, bucket: &str, rights: &BTreeMap<String, Right>) -> Option<Vec<&'static str>> {
+        let inside = rights
+            .iter()
+            .filter(|(place, _)| place.starts_with(&format!("{bucket}/")));
+        let mut allowed = Vec::new();
+        let mut withholds = false;
+        for &action in Action::ALL {
+            let mut places = inside
+                .clone()
+                .filter(|(_, right)| action.0.least_right() <= **right)
+                .peekable();
+            if places.peek().is_none() {
+                continue;
+            }
+            // Many clients ask for the location before anything else, and it reveals nothing.
+            if action.0 == Action::GetBucketLocation
+                || places.all(|(place, _)| self.is_allowed(action, place))
+            {
+                allowed.push(action.1);
+            } else {
+                withholds = true;
+            }
+        }
+        withholds.then_some(allowed)
     }
 
     /// Describes what `statement` allows beyond `rights`.

@@ -19,11 +19,12 @@ use minfs_client::proto::object_keys::NULL;
 use minfs_client::proto::v1::{Condition, DeleteObject, ObjectVersion};
 use minfs_client::{Error, Operation, Reason};
 
-use super::listing::{Pair, SourceKeys, record_of};
+use super::listing::{Pair, SourceKeys};
+use super::memo::{Memo, has_own_tags, record_of};
 use super::report::{Event, ImportError, Result};
 use super::run::Run;
 use super::source::SourceVersion;
-use super::version::{Memo, Version, has_own_tags};
+use super::version::Version;
 use crate::store::attributes::{Attributes, etag_of, is_token};
 use crate::store::clock::now_ms;
 use crate::store::conditions::{ETags, WritePrecondition, condition_of};
@@ -119,6 +120,18 @@ fn is_copy(ours: &ObjectVersion, theirs: &SourceVersion) -> bool {
     is_same_time && is_same_content
 }
 
+fn is_locked(version: &ObjectVersion) -> bool {
+    let lock = version
+        .node
+        .as_ref()
+        .and_then(|node| node.object_lock)
+        .unwrap_or_default();
+    lock.legal_hold == Some(true)
+        || lock
+            .retention
+            .is_some_and(|retention| retention.until_ms > now_ms())
+}
+
 fn expecting(etag: Option<String>) -> WritePrecondition {
     etag.map_or(WritePrecondition::Nothing, |etag| {
         WritePrecondition::Tagged(Some(ETags::OneOf(vec![etag])), None)
@@ -176,8 +189,21 @@ impl<'a> Walk<'a> {
             .iter()
             .rposition(|ours| is_copy(ours, theirs) || is_same_deletion(ours));
         if let Some(index) = found {
-            let checked = self.check(theirs, &self.ahead[index]).await;
-            if !(matches!(checked, Err(ImportError::Differs(_))) && self.run.options.overwrite) {
+            // The source's latest version is there, but what was done at MinFS since hides it.
+            let is_hidden =
+                later.is_empty() && self.ahead[..index].iter().any(|ours| record_of(ours).is_none());
+            let is_hidden = is_hidden && (theirs.etag.is_some() || self.ahead[0].node.is_some());
+            let mut checked = self.check(theirs, &self.ahead[index]).await;
+            let needs_copy = is_hidden || matches!(checked, Err(ImportError::Differs(_)));
+            let can_replace = !is_locked(&self.ahead[index]);
+            if needs_copy && !can_replace {
+                checked = Err(ImportError::refused(
+                    "MinFS serves something else, and the lock of its copy forbids a second one",
+                ));
+            } else if is_hidden {
+                checked = Err(ImportError::conflict("the object was written or deleted"));
+            }
+            if !(needs_copy && can_replace && self.run.options.overwrite) {
                 self.passed.extend(self.ahead.drain(index..).skip(1));
                 self.placed.push(&theirs.id);
                 self.has_gap = false;
@@ -221,8 +247,6 @@ impl<'a> Walk<'a> {
             .ahead
             .iter()
             .rfind(|ours| later.iter().any(|it| is_copy(ours, it)));
-        let is_locked =
-            |ours: &ObjectVersion| ours.node.as_ref().is_some_and(|node| node.object_lock.is_some());
         if successor.is_some() && self.ahead.iter().any(is_locked) {
             return Err(ImportError::refused(
                 "it cannot be put before the locked versions that follow it",
@@ -257,7 +281,7 @@ impl<'a> Walk<'a> {
         if theirs.etag.is_none() {
             let condition =
                 condition_of(&self.run.session, (&self.run.bucket, self.key), &self.latest).await?;
-            self.mark_deleted(Memo::of_marker(follows_gap).record(theirs), condition)
+            self.mark_deleted(Memo::of_marker(follows_gap).record(self.key, theirs), condition)
                 .await?;
             self.latest = expecting(None);
             return Ok(None);
@@ -337,9 +361,15 @@ impl<'a> Walk<'a> {
             return Ok(());
         }
         if *has_versions {
-            let deletion = delete::version_deletion(session, bucket, self.key, ours.stored);
+            let mut deletion = delete::version_deletion(session, bucket, self.key, ours.stored);
+            deletion.bypass_governance = options.overwrite;
             match session.client().change(Operation::DeleteVersion(deletion)).await {
                 Ok(_) | Err(Error::NotFound(_)) => (),
+                Err(error) if error.reason() == Some(Reason::ObjectLocked) => {
+                    return Err(ImportError::refused(
+                        "it is locked at MinFS: end its legal hold, or bypass governance with --overwrite",
+                    ));
+                }
                 Err(error) => return Err(error.into()),
             }
         } else {
@@ -353,7 +383,7 @@ impl<'a> Walk<'a> {
             let condition = ours.node.as_ref().map(|node| Condition {
                 version: node.version,
             });
-            self.mark_deleted(Memo::default().record(&marker), condition)
+            self.mark_deleted(Memo::default().record(self.key, &marker), condition)
                 .await?;
         }
         delete::tidy(session, bucket, vec![self.key.to_owned()]).await;

@@ -6,15 +6,14 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 
-use minfs_client::proto::imported::Imported;
 use minfs_client::proto::object_keys::NULL;
 use minfs_client::proto::v1::ObjectVersion;
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 
+use super::memo::record_of;
 use super::report::{Event, ImportError, Listener, Result};
 use super::source::{Address, Source, SourceVersion, milliseconds, parse};
-use crate::store::attributes::imported;
 use crate::store::error::StoreError;
 use crate::store::list::{self, ListParameters};
 use crate::store::session::Session;
@@ -314,13 +313,5 @@ impl<'a> Pairs<'a> {
             theirs,
             ours,
         }
-    }
-}
-
-/// Returns the origin of a version or a delete marker in the cluster, or `None` if it was not imported.
-pub(super) fn record_of(version: &ObjectVersion) -> Option<Imported<'_>> {
-    match &version.node {
-        Some(node) => imported(node),
-        None => Imported::parse(&version.imported, version.stored),
     }
 }

@@ -8,20 +8,22 @@
 //!
 //! 1. `report`: the events and the errors of an import
 //! 2. `source`: the requests to the other server
-//! 3. `listing`: the keys of a bucket on both sides
-//! 4. `download`: reads a version, and checks it against its ETag or checksum
-//! 5. `run`: the options, and what all work on one bucket shares
-//! 6. `version`: copies, updates and verifies one version
-//! 7. `key`: decides what to do with the versions of one key
-//! 8. `bucket`: copies the settings of a bucket
-//! 9. `grants`: translates the policies of MinIO's users
-//! 10. [`users`]: reads MinIO's export of its users
+//! 3. `memo`: what a version remembers for later runs
+//! 4. `listing`: the keys of a bucket on both sides
+//! 5. `download`: reads a version, and checks it against its ETag or checksum
+//! 6. `run`: the options, and what all work on one bucket shares
+//! 7. `version`: copies, updates and verifies one version
+//! 8. `key`: decides what to do with the versions of one key
+//! 9. `bucket`: copies the settings of a bucket
+//! 10. `grants`: translates the policies of MinIO's users
+//! 11. [`users`]: reads MinIO's export of its users
 
 mod bucket;
 mod download;
 mod grants;
 mod key;
 mod listing;
+mod memo;
 mod report;
 mod run;
 mod source;
@@ -94,12 +96,34 @@ impl Import {
         })
     }
 
-    /// Lists the buckets of the source.
+    /// Lists the buckets of the source. Reports those that an earlier run has imported, and that the source has deleted.
     ///
     /// # Errors
     /// Fails if the source does not answer, or refuses the key.
     pub fn buckets(&self) -> BoxFuture<'_, minfs_client::Result<Vec<String>>> {
-        Box::pin(async { Ok(self.source.buckets().await?) })
+        Box::pin(async {
+            let names = self.source.buckets().await?;
+            let mut pages = self.session.client().pages(&self.session.store.root, "")?;
+            // The root does not exist before the first bucket.
+            while let Some(page) = pages.next().await.or_else(|error| {
+                if matches!(error, Error::NotFound(_)) {
+                    Ok(None)
+                } else {
+                    Err(error)
+                }
+            })? {
+                for node in page
+                    .iter()
+                    .filter(|it| bucket::is_from(it, &self.source) && !names.contains(&it.name))
+                {
+                    (self.listener)(Event::Failed {
+what: format!("the deletion of {}", node.name),
+why: "the source does not list this bucket any more, but MinFS still serves it: see `minfs rm -r`".to_owned(),
+});
+                }
+            }
+            Ok(names)
+        })
     }
 
     /// Returns the id of the access key that reads the source.
@@ -191,6 +215,7 @@ impl Import {
             bucket: name.to_owned(),
             has_versions: kind.versioning.is_some(),
             has_lock: kind.lock.is_some(),
+            has_encrypted: false.into(),
             large: Semaphore::new(LARGE_AT_ONCE),
         });
         bucket::begin(&run, &kind).await?;

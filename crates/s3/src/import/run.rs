@@ -1,6 +1,7 @@
 //! The options of an import, and what all work on one bucket shares.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use minfs_client::files::Files;
 use minfs_client::proto::object_keys::NULL;
@@ -37,6 +38,8 @@ pub(super) struct Run {
     /// Whether the source's bucket has, or has had, versioning.
     pub(super) has_versions: bool,
     pub(super) has_lock: bool,
+    /// Whether the source encrypts any of the versions seen so far.
+    pub(super) has_encrypted: AtomicBool,
     /// Limits the number of large transfers, and thereby the memory.
     pub(super) large: Semaphore,
 }

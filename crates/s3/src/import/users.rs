@@ -55,8 +55,8 @@ pub struct User {
     pub keys: Vec<NewKey>,
     /// The rights, by path below the buckets' directory.
     pub grants: BTreeMap<String, Right>,
-    /// Whether a grant includes actions that the policies do not name, such as changing tags.
-    pub includes_minor_actions: bool,
+    /// The allowed S3 actions, for each bucket in which the grants would allow more.
+    pub actions: BTreeMap<String, Vec<&'static str>>,
 }
 
 /// The users that come across, and what does not, with the reason.
@@ -207,7 +207,7 @@ impl Export {
                 User {
                     keys: vec![key],
                     grants: found.grants,
-                    includes_minor_actions: found.includes_minor_actions,
+                    actions: found.actions,
                 },
             );
         }

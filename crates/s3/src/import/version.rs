@@ -1,21 +1,17 @@
 //! Copies one version, keeps its tags and its lock up to date, and compares its bytes. `key` decides which to do.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Buf, Bytes};
 use futures::{StreamExt, TryStreamExt};
 use http::HeaderMap;
 use minfs_client::Node;
-use minfs_client::proto::imported::Imported;
-use minfs_client::proto::object_keys::{ATTRIBUTES, NULL, stamp_of, version_id};
+use minfs_client::proto::object_keys::{NULL, stamp_of, version_id};
 use minfs_client::proto::v1::RetentionMode;
-use serde::Serialize;
-use serde_json::value::RawValue;
 use tokio::sync::SemaphorePermit;
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::download::{Checked, Download};
+use super::memo::{Memo, has_own_tags, hash, marked};
 use super::report::{Event, ImportError, Result};
 use super::run::Run;
 use super::source::{Address, SourceVersion, milliseconds};
@@ -39,75 +35,6 @@ const NO_RETENTION: (i32, i64) = (RetentionMode::None as i32, 0);
 
 /// A retention that ends within this many milliseconds counts as ended, because the MetaServers refuse a past date.
 const ENDING_MS: i64 = 2000;
-
-/// What the record of a version keeps for later runs.
-#[derive(Default)]
-pub(super) struct Memo {
-    /// Whether an older version could not be copied before this one.
-    pub(super) follows_gap: bool,
-    /// Hashes of the tags and the lock that the version was imported with.
-    tags: String,
-    lock: String,
-}
-
-impl Memo {
-    pub(super) fn of(record: Imported<'_>) -> Memo {
-        let mut fields = record.memo.split(',').map(str::to_owned);
-        Memo {
-            follows_gap: fields.next().is_some_and(|field| field == "gap"),
-            tags: fields.next().unwrap_or_default(),
-            lock: fields.next().unwrap_or_default(),
-        }
-    }
-
-    pub(super) fn of_marker(follows_gap: bool) -> Memo {
-        Memo {
-            follows_gap,
-            ..Memo::default()
-        }
-    }
-
-    /// Returns the record for `version`.
-    pub(super) fn record(&self, version: &SourceVersion) -> Vec<u8> {
-        let memo = format!(
-            "{},{},{}",
-            if self.follows_gap { "gap" } else { "" },
-            self.tags,
-            self.lock
-        );
-        Imported {
-            stamp: 0,
-            modified_ms: version.modified_ms,
-            memo: &memo,
-            id: &version.id,
-        }
-        .bytes()
-    }
-}
-
-/// Returns a hash of `value`. It is empty for the default, which most objects have.
-fn hash<T: Serialize + Default + PartialEq>(value: &T) -> String {
-    if *value == T::default() {
-        return String::new();
-    }
-    format!("{:x}", xxh3_64(&serde_json::to_vec(value).unwrap_or_default()))
-}
-
-/// Returns `tags` as the import stores them in an update. The record of a locked or noncurrent version cannot change, so
-/// the tags themselves show who has set them: a gateway never writes this space.
-fn marked(tags: &BTreeMap<String, String>) -> Option<Box<RawValue>> {
-    RawValue::from_string(serde_json::to_string(tags).ok()?.replacen('{', "{ ", 1)).ok()
-}
-
-/// Returns whether the tags of an imported version were changed at MinFS.
-pub(super) fn has_own_tags(node: &Node) -> bool {
-    let is_marked = node
-        .extended
-        .get(ATTRIBUTES)
-        .is_some_and(|json| memchr::memmem::find(json, b"\"tags\":{ ").is_some());
-    !is_marked
-        && imported(node).is_some_and(|record| Memo::of(record).tags != hash(&Attributes::of(node).tags))
-}
 
 /// Returns the part of a lock that still protects its version.
 fn in_force(lock: Lock) -> Lock {
@@ -160,6 +87,10 @@ impl<'a> Version<'a> {
             tags: self.run.source.tags(&self.address, headers).await?,
             ..Attributes::default()
         };
+        self.run.has_encrypted.fetch_or(
+            headers.contains_key("x-amz-server-side-encryption"),
+            Ordering::Relaxed,
+        );
         for name in headers.keys().map(http::HeaderName::as_str) {
             let value = || text_of(headers, name).unwrap_or_default();
             if let Some(own) = name.strip_prefix("x-amz-meta-") {
@@ -229,7 +160,7 @@ impl<'a> Version<'a> {
             tags: hash(&attributes.tags),
             lock: hash(&lock),
         };
-        attributes.imported = Some(memo.record(theirs));
+        attributes.imported = Some(memo.record(key, theirs));
         attributes.version =
             Some(theirs.id.clone()).filter(|id| id != NULL && is_token(id) && stamp_of(id).is_none());
         let etag = theirs.etag.clone().filter(|etag| is_token(etag));

@@ -89,6 +89,10 @@ pub(crate) struct AccessDocument {
     pub(crate) encryption: Option<Encryption>,
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) like_minio: BTreeSet<Quirk>,
+    /// The users who may perform only some actions, by the names of those actions, which spaces separate. Many users
+    /// share one list, and the document has little room.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) limited: BTreeMap<String, BTreeSet<String>>,
     /// The keys and folders that were made private, each with an increasing number (its epoch). An object ACL at such a
     /// location loses its public grants if it was set in an earlier epoch. So making a folder private does not rewrite
     /// its objects.
@@ -129,6 +133,12 @@ impl AccessDocument {
 
     pub(crate) fn has(&self, quirk: Quirk) -> bool {
         self.like_minio.contains(&quirk)
+    }
+
+    /// Returns whether `user` is limited to actions other than `action`.
+    pub(crate) fn withholds(&self, user: &str, action: Action) -> bool {
+        let mut lists = self.limited.iter().filter(|(_, users)| users.contains(user));
+        lists.any(|(names, _)| !names.split(' ').any(|name| name == action.name()))
     }
 
     pub(crate) fn block(&self) -> Block {
@@ -224,13 +234,24 @@ impl Access {
 
     /// Returns the verdict for one action. `object` is the ACL of the addressed object, if that object was found.
     pub(crate) fn decide(&self, question: &Question<'_>, object: Option<&Acl>) -> Verdict {
-        let policy_applies = question.user.is_none() || !self.stored.has(Quirk::AnonymousPolicy);
-        if self.is_unreadable || policy_applies && self.policy.says(false, question) {
+        let is_like_minio = self.stored.has(Quirk::AnonymousPolicy);
+        let policy_says = |allows| {
+            if !is_like_minio {
+                return self.policy.says(allows, question);
+            }
+            let as_in_minio = Question {
+                action: question.action.in_minio(),
+                ..*question
+            };
+            question.user.is_none()
+                && (self.policy.says(allows, question) || self.policy.says(allows, &as_in_minio))
+        };
+        if self.is_unreadable || policy_says(false) {
             return Verdict::Deny;
         }
         let Question { user, action, .. } = *question;
         let by_object = object.zip(Permission::at_object(action));
-        let is_allowed = policy_applies && !self.is_restricted && self.policy.says(true, question)
+        let is_allowed = !self.is_restricted && policy_says(true)
             || self.bucket_gives(user, action)
             || by_object.is_some_and(|(acl, wanted)| self.gives(acl, user, wanted));
         if is_allowed {
@@ -252,6 +273,7 @@ impl Access {
     /// Whether the tags of an object can change the verdict.
     pub(crate) fn looks_at_tags(&self, action: Action) -> bool {
         self.policy.looks_at_objects(action)
+            || self.stored.has(Quirk::AnonymousPolicy) && self.policy.looks_at_objects(action.in_minio())
     }
 
     /// Returns whether the ACL of an object could allow `action`.

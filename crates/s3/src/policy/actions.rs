@@ -67,6 +67,31 @@ pub(super) const WITHOUT_EFFECT: [(Subject, &str); 2] = [
 ];
 
 impl Action {
+    /// Returns the action that MinIO checks in place of this one. It does not tell versions from objects.
+    pub(crate) fn in_minio(self) -> Self {
+        match self {
+            Self::DeleteObjectVersionTagging => Self::DeleteObjectTagging,
+            Self::GetObjectVersion => Self::GetObject,
+            Self::GetObjectVersionTagging => Self::GetObjectTagging,
+            Self::ListBucketVersions => Self::ListBucket,
+            Self::PutObjectVersionTagging => Self::PutObjectTagging,
+            action => action,
+        }
+    }
+
+    /// Returns the least right with which some request for this action succeeds.
+    pub(crate) fn least_right(self) -> Right {
+        match self {
+            Self::PutLifecycleConfiguration | Self::PutObjectLegalHold => Right::Write,
+            action => action.right(),
+        }
+    }
+
+    /// Returns the name, without `s3:`.
+    pub(crate) fn name(self) -> &'static str {
+        Self::ALL[self as usize].1
+    }
+
     /// Returns the version-specific variant of this action, such as `GetObjectVersion`, if the request names a
     /// `version`. Otherwise returns the action unchanged.
     pub(crate) fn of_version(self, version: Option<&str>) -> Self {

@@ -12,16 +12,19 @@ pub enum Quirk {
     AllowAnyOrigin,
     /// Slashes at the beginning of a key are dropped.
     DropLeadingSlash,
-    /// The bucket policy applies only to unsigned requests.
+    /// The bucket policy applies only to unsigned requests, and what it says about an object includes its versions.
     AnonymousPolicy,
+    /// Without versioning, S3 does not show the history as versions.
+    HideHistory,
 }
 
 impl Quirk {
     /// All quirks, which a bucket from MinIO has.
-    pub const ALL: [Quirk; 4] = [
+    pub const ALL: [Quirk; 5] = [
         Quirk::IgnoreAcls,
         Quirk::AllowAnyOrigin,
         Quirk::DropLeadingSlash,
         Quirk::AnonymousPolicy,
+        Quirk::HideHistory,
     ];
 }

@@ -103,12 +103,16 @@ pub struct Described {
     /// The ways in which a bucket behaves as in MinIO.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub like_minio: BTreeSet<Quirk>,
+    /// The users who may perform only some actions in a bucket, by the names of those actions.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub limited: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl Described {
     /// Reads the S3 attributes from the extended attributes of a file.
     pub fn of(node: &Node) -> Self {
         let mut attributes = Attributes::of(node);
+        let access = AccessDocument::of(&node.access).unwrap_or_default();
         attributes.headers.remove(SSE_C);
         Self {
             sse_c: attributes.sealed().is_some(),
@@ -116,7 +120,8 @@ impl Described {
             headers: attributes.headers,
             metadata: attributes.metadata,
             tags: attributes.tags,
-            like_minio: AccessDocument::of(&node.access).unwrap_or_default().like_minio,
+            like_minio: access.like_minio,
+            limited: access.limited,
         }
     }
 

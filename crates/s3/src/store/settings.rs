@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::policy::access::Access;
+use crate::policy::quirks::Quirk;
 use crate::store::rules::RawRules;
 
 /// The names of the extended attributes that store the settings on a bucket's directory.
@@ -73,6 +74,11 @@ impl Versioning {
 }
 
 impl BucketSettings {
+    /// Returns whether S3 shows only the current objects, and not the history as their versions.
+    pub(crate) fn hides_history(&self) -> bool {
+        self.versioning == Versioning::Never && self.access.stored.has(Quirk::HideHistory)
+    }
+
     pub(crate) fn of(node: &Node) -> Self {
         Self {
             versioning: Versioning::of(node),

@@ -56,6 +56,7 @@ pub(crate) async fn version(
         .stat_version(&session.bucket_path(bucket), key, id)
         .await
     {
+        Ok(version) if version.id != NULL && session.store.bucket(bucket).await?.hides_history() => Ok(None),
         Ok(version) => Ok(Some(version)),
         Err(Error::NotFound(_)) => Ok(None),
         Err(failure) => Err(failure.into()),
@@ -163,6 +164,9 @@ pub(crate) async fn page_of_versions(
     wanted: ListParameters,
     behind: Option<&str>,
 ) -> Result<(Vec<ObjectVersion>, Option<Position>)> {
+    if session.bucket(bucket).await?.hides_history() {
+        return page_of_current(session, bucket, wanted).await;
+    }
     if session.by_policy.is_empty() || session.bucket(bucket).await?.versioning != Versioning::Never {
         return page(session, bucket, wanted, behind).await;
     }
@@ -174,9 +178,16 @@ pub(crate) async fn page_of_versions(
     )
     .await
     {
-        Err(failure) if failure.is_denied() => (),
-        listed => return listed,
+        Err(failure) if failure.is_denied() => page_of_current(session, bucket, wanted).await,
+        listed => listed,
     }
+}
+
+async fn page_of_current(
+    session: &Session,
+    bucket: &str,
+    wanted: ListParameters,
+) -> Result<(Vec<ObjectVersion>, Option<Position>)> {
     let (found, next) = list::list(session, bucket, &wanted).await?;
     let versions = found.into_iter().map(|found| ObjectVersion {
         id: found.node.as_ref().map_or("", |_| NULL).to_owned(),

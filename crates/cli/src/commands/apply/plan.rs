@@ -217,7 +217,7 @@ fn of_directory(
             quota: Some(to),
             keeps_versions: None,
         });
-        if from != to {
+        if from != to && !wanted.is_implied {
             add(
                 format!("set the quota to {bytes}, {files} files"),
                 prunes,
@@ -225,23 +225,25 @@ fn of_directory(
             );
         }
     }
+    // These settings and the policy are stored together, so the step for the policy builds on this one.
+    let (access, changed) = match present.access(wanted.like_minio.as_ref(), &wanted.limits) {
+        Ok(step) => step.unzip(),
+        Err(why) => return (steps, Err((why, false))),
+    };
+    steps.extend(access.map(|it| ApplyStep {
+        closes: exists,
+        ..step(it.what, it.prunes, it.operations)
+    }));
+    let present = Present {
+        node: changed.as_ref().unwrap_or(node),
+        ..present
+    };
     let Some(bucket) = &wanted.bucket else {
         return (steps, Ok(()));
     };
     let settings = bucket.steps(present).map(|all| {
         steps.extend(all.into_iter().map(|it| step(it.what, it.prunes, it.operations)));
     });
-    // The quirks and the policy are stored together, so the step for the policy builds on this one.
-    let (quirks, changed) = wanted
-        .like_minio
-        .as_ref()
-        .and_then(|quirks| present.like_minio(quirks))
-        .unzip();
-    steps.extend(quirks.map(|it| step(it.what, it.prunes, it.operations)));
-    let present = Present {
-        node: changed.as_ref().unwrap_or(node),
-        ..present
-    };
     if let Some(why) = &wanted.unreadable_policy {
         return (steps, Err((why.clone(), exists)));
     }

@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use minfs_client::grants::word;
-use minfs_client::proto::admin;
+use minfs_client::proto::admin::{self, Right};
 use minfs_client::proto::limits::check_user_name;
 use minfs_daemon::durable;
 use minfs_s3::import::Options;
@@ -46,8 +46,10 @@ fn unpack(file: File) -> io::Result<BTreeMap<String, Vec<u8>>> {
 pub(super) struct UsersFile<'a> {
     path: &'a Path,
     text: String,
+    copy: PathBuf,
     secrets: Vec<(PathBuf, &'a str)>,
     notes: Vec<String>,
+    outdated: Vec<(String, String)>,
     count: usize,
 }
 
@@ -63,12 +65,14 @@ impl<'a> UsersFile<'a> {
             path,
             text,
             secrets: Vec::new(),
+            copy: path.with_file_name(format!("{directory}/as-written.yaml")),
             notes: Vec::new(),
+            outdated: Vec::new(),
             count: users.len(),
         };
         let mut taken = BTreeSet::from_iter(present.iter().map(|user| user.name.clone()));
         taken.insert(ADMINISTRATOR.to_owned());
-        let mut coarser = Vec::new();
+        let mut writers = Vec::new();
         for user in users {
             let id = &user.keys[0].id;
             // A key must not join another user of the same name, whose rights it would get.
@@ -82,12 +86,18 @@ impl<'a> UsersFile<'a> {
             // A JSON string is valid YAML, whatever it contains.
             file.text += &format!("  {}:\n    grants:\n", json!(name));
             for (below, right) in &user.grants {
-                let path = format!("{}/{}", root.trim_end_matches('/'), below.trim_start_matches('/'));
+                let path = path_below(root, below);
                 file.text += &format!("      {}: {}\n", json!(path), word(*right));
+            }
+            if !user.actions.is_empty() {
+                file.text += "    s3_actions:\n";
+            }
+            for (bucket, actions) in &user.actions {
+                file.text += &format!("      {}: [{}]\n", json!(bucket), actions.join(", "));
             }
             file.text += "    keys:\n";
             for key in &user.keys {
-                let secret_file = format!("{directory}/{}.txt", key.id);
+                let secret_file = secret_file(&directory, &key.id);
                 file.text += &format!(
                     "      {}: {{secret_file: {}}}\n",
                     json!(key.id),
@@ -95,25 +105,63 @@ impl<'a> UsersFile<'a> {
                 );
                 file.secrets.push((path.with_file_name(secret_file), &key.secret));
             }
-            coarser.extend(user.includes_minor_actions.then_some(name));
+            writers.extend(
+                user.grants
+                    .values()
+                    .any(|right| *right == Right::Write)
+                    .then_some(name),
+            );
         }
-        if !coarser.is_empty() {
-            file.notes.push(format!(
-                "check the grants of {}: beyond what their policies name, `read` shows tags, settings and earlier versions, \
-                 and `write` changes tags, retentions and minor settings, and can remove its directory",
-                coarser.join(", ")
-            ));
+        if !writers.is_empty() {
+            file.notes.push(format!("unlike at MinIO, the right `write` neither deletes single versions nor configures a new bucket. That affects {}", writers.join(", ")));
         }
+        file.find_outdated(&directory, users, present, root);
         file
+    }
+
+    /// Finds the keys and the grants that an earlier file has created, and that MinIO has taken away since.
+    fn find_outdated(&mut self, directory: &str, users: &[User], present: &[admin::User], root: &str) {
+        for admin::User {
+            name, keys, grants, ..
+        } in present
+        {
+            for id in keys.iter().map(|key| &key.id) {
+                let mut report = |why| self.outdated.push((format!("user {name}"), why));
+                let Some(user) = users
+                    .iter()
+                    .find(|user| user.keys.iter().any(|key| key.id == *id))
+                else {
+                    if self.path.with_file_name(secret_file(directory, id)).exists() {
+                        report(format!(
+                            "the key {id} has ended at MinIO, but works at MinFS: delete it with `minfs user`"
+                        ));
+                    }
+                    continue;
+                };
+                for grant in grants
+                    .iter()
+                    .filter(|it| user.grants.keys().all(|below| path_below(root, below) != it.path))
+                {
+                    report(format!(
+                        "MinIO does not give its grant at {}: see `minfs user revoke`",
+                        grant.path
+                    ));
+                }
+            }
+        }
     }
 
     pub(super) fn write(self, options: Options, tally: &Tally) -> Result<(), Failure> {
         let shown = self.path.display();
         self.notes.into_iter().for_each(|note| tally.note(note));
-        if !options.overwrite && fs::read(self.path).is_ok_and(|old| old != self.text.as_bytes()) {
+        self.outdated
+            .into_iter()
+            .for_each(|(what, why)| tally.fail(what, why));
+        // The copy shows whether somebody has edited the file of an earlier run.
+        if !options.overwrite && fs::read(self.path).is_ok_and(|old| fs::read(&self.copy).ok() != Some(old)) {
             tally.fail(
                 "the users".to_owned(),
-                format!("{shown} exists with other content: remove it, or use --users-file"),
+                format!("{shown} was edited, or is another file: remove it, or use --users-file"),
             );
             return Ok(());
         }
@@ -125,7 +173,7 @@ impl<'a> UsersFile<'a> {
         for (path, text) in self
             .secrets
             .into_iter()
-            .chain([(self.path.to_owned(), &*self.text)])
+            .chain([(self.copy, &*self.text), (self.path.to_owned(), &*self.text)])
         {
             let written = std::path::absolute(&path).and_then(|path| {
                 path.parent().map_or(Ok(()), durable::create_dir_all)?;
@@ -137,6 +185,18 @@ impl<'a> UsersFile<'a> {
             "wrote {users} to {shown}: create them with `minfs apply {shown}`"
         ));
         Ok(())
+    }
+}
+
+fn secret_file(directory: &str, key: &str) -> String {
+    format!("{directory}/{key}.txt")
+}
+
+fn path_below(root: &str, below: &str) -> String {
+    if below.is_empty() {
+        root.to_owned()
+    } else {
+        format!("{}{below}", root.trim_end_matches('/'))
     }
 }
 

@@ -251,6 +251,16 @@ fn changes_of_the_past() -> Vec<(ClientOp, Vec<u8>)> {
             [vec![0x9a], nested(0x01, &[first, b"\x12\x01k\x1a\x00"])].concat(),
         ),
         (
+            ClientOp::DeleteObject {
+                bucket: a(),
+                key: "k".to_owned(),
+                condition: Condition::Any,
+                imported: b"0 5 m id".to_vec(),
+            },
+            // 19 delete_object { 1 bucket, 2 key, 4 imported }
+            [vec![0x9a], nested(0x01, &[first, b"\x12\x01k\x22\x080 5 m id"])].concat(),
+        ),
+        (
             ClientOp::DeleteVersion {
                 bucket: a(),
                 key: "k".to_owned(),
@@ -656,6 +666,7 @@ fn the_encoding_of_log_entries_does_not_change() {
             Op::Client(ClientOp::ForgetChange { .. } | ClientOp::SetReplicas { .. }) => 7,
             Op::Client(ClientOp::Put { .. }) | Op::Upkeep(UpkeepOp::RecordDelivery { .. }) => 9,
             Op::Client(ClientOp::Require { .. }) => 10,
+            Op::Client(ClientOp::DeleteObject { imported, .. }) if !imported.is_empty() => 17,
             Op::Client(
                 ClientOp::MoveInside { .. } | ClientOp::DeleteObject { .. } | ClientOp::DeleteVersion { .. },
             ) => 11,

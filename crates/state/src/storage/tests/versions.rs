@@ -15,6 +15,7 @@ use crate::domain::objects::listing::{ListItemKind, Position, Question, list};
 use crate::domain::state::Quota;
 
 mod aging;
+mod imports;
 mod locks;
 mod random;
 
