@@ -257,6 +257,15 @@ class ImportCases:
         self.assertEqual([self.read(bucket, key) for key in names], [b"old"] * 3)
         self.assertEqual((self.imported(bucket)["copied"], len(listed(self.new, bucket))), (0, 6))
 
+    def test_private_objects_do_not_go_into_a_public_bucket(self):
+        bucket = self.bucket()
+        self.old.put_object(Bucket=bucket, Key="a", Body=b"x")
+        self.new.create_bucket(Bucket=bucket)
+        self.site.minfs("public", "--on", f"/{bucket}")
+        self.assertEqual(self.imported(bucket, failures=1)["copied"], 0)
+        self.assertEqual(self.imported(bucket, "--overwrite")["copied"], 1)
+        self.assertIn(b"is private", self.site.minfs("public", f"/{bucket}"))
+
     def test_a_copy_of_an_imported_object_has_its_own_time(self):
         bucket = self.bucket()
         self.old.put_object(Bucket=bucket, Key="a", Body=b"x")

@@ -114,13 +114,14 @@ class FromSeaweedfs(unittest.TestCase):
         (old, url), site = peers.seaweedfs(), Server()
         for bucket in ("plain", "versions"):
             old.create_bucket(Bucket=bucket)
+        old.put_object(Bucket="versions", Key="a.txt", Body=b"before versioning")
         old.put_bucket_versioning(Bucket="versions", VersioningConfiguration={"Status": "Enabled"})
         for bucket in ("plain", "versions"):
             for number, key in enumerate([key for key in imports.KEYS if key != "d/"] * 2):
                 old.put_object(Bucket=bucket, Key=key, Body=str(number), ContentType="text/plain", Metadata={"a": "b"}, Tagging="k=v")
             old.delete_object(Bucket=bucket, Key="d/g")
             imports.put_in_parts(old, [9 << 20, 7], Bucket=bucket, Key="large")
-        for copied in (23, 0):
+        for copied in (24, 0):
             done = subprocess.run(**imports.command(site, url, "--verify", "--delete"), timeout=300)
             self.assertEqual((done.returncode, json.loads(done.stdout)["copied"]), (0, copied), done)
 

@@ -1,5 +1,6 @@
 """`minfs import`, with another MinFS as the source. leaving_minio.py runs the same tests with a real MinIO."""
 
+import json
 import subprocess
 import unittest
 
@@ -30,6 +31,23 @@ class FromMinfs(imports.ImportCases, unittest.TestCase):
         self.imported(url=source.endpoint)
         source.s3.delete_bucket(Bucket="gone")
         self.assertEqual(self.imported(url=source.endpoint, failures=1)["failed"][0]["what"], "the deletion of gone")
+
+    def test_the_policy_of_the_source_opens_no_object_that_was_here_before(self):
+        bucket = self.bucket()
+        statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{bucket}/*"}
+        self.old.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
+        self.new.create_bucket(Bucket=bucket)
+        self.new.put_object(Bucket=bucket, Key="own")
+        self.imported(bucket, failures=1)
+        self.assertIn(b"is private", self.site.minfs("public", f"/{bucket}"))
+
+    def test_an_import_from_the_cluster_itself_copies_nothing(self):
+        bucket = self.bucket(versioning=True)
+        self.old.put_object(Bucket=bucket, Key="a")
+        self.old.delete_object(Bucket=bucket, Key="a")
+        self.imported(bucket)
+        self.assertEqual(self.imported(bucket, "--delete", url=self.site.endpoint)["unchanged"], 2)
+        self.assert_same(bucket)
 
     def test_a_key_is_not_mistaken_for_another(self):
         bucket = self.bucket()

@@ -93,7 +93,7 @@ class LikeMinio(unittest.TestCase):
     def test_variables_and_data_of_minio_are_named(self):
         self.assertIn("MINIO_DOMAIN has no effect: use --domain", (servers.WORK / "servers.log").read_text())
         data = servers.local_tree({".minio.sys/": ""})
-        done = subprocess.run([servers.PROGRAMS / "minfs", "server", data], capture_output=True, text=True, timeout=60)
+        done = subprocess.run([servers.PROGRAMS / "minfs", "minio", "server", data], capture_output=True, text=True, timeout=60)
         self.assertIn("minfs import", done.stderr)
         self.assertEqual(list(servers.read_tree(data)), [".minio.sys"])
         # Release 0.6.0 has made sites in such directories.

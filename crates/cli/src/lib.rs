@@ -72,6 +72,10 @@ pub fn main_beside(server: fn(ServerArguments) -> ExitCode, beside: Beside) -> E
         }
         words.truncate(2);
     }
+    // MinIO's image accepts the command `minio server`, too.
+    if words.get(1..3).is_some_and(|first| first == ["minio", "server"]) {
+        words.remove(1);
+    }
     if let Some(code) = mount::unmount::run_if_called(&words) {
         return code.into();
     }

@@ -204,7 +204,9 @@ async fn set(run: &Run, name: &str, setting: Setting) -> Result<()> {
     let imported = hashes
         .insert(name.to_owned(), hash(&theirs))
         .unwrap_or_else(|| hash(&Value::Null));
-    if hash(&theirs) == imported && (is_equal || theirs.is_null() || !run.options.overwrite) {
+    // Versioning cannot be removed.
+    let may_overwrite = run.options.overwrite && !matches!(setting, Setting::Versioning(None));
+    if hash(&theirs) == imported && (is_equal || !may_overwrite) {
         return Ok(());
     }
     if !is_equal && hash(&ours) != imported && !run.options.overwrite {
@@ -246,6 +248,39 @@ pub(super) fn is_from(bucket: &Node, source: &Source) -> bool {
         .is_some_and(|json| parsed(json) == source.remote.url())
 }
 
+/// Refuses the first import into a bucket whose own policy or ACL could open the imported objects to others, or whose
+/// own objects the source's settings could harm.
+async fn check_own_access(run: &Run) -> Result<()> {
+    let bucket = node(run).await?;
+    let own = AccessDocument::of(&bucket.access).unwrap_or_default();
+    if bucket.extended.contains_key(IMPORTED_FROM) {
+        return Ok(());
+    }
+    if own.acl.names_others() {
+        return Err(ImportError::refused(
+            "the bucket exists at MinFS with an ACL: make that private first",
+        ));
+    }
+    if own.policy.is_some()
+        && !run.options.overwrite
+        && hash(&json!(own.policy)) != hash(&json!(read(run, "policy").await?))
+    {
+        return Err(ImportError::conflict("the bucket has another policy"));
+    }
+    if bucket.files + bucket.version_files == 0 || run.options.overwrite {
+        return Ok(());
+    }
+    // The keys that begin with a slash lie in this directory, and `like_minio` would hide them.
+    let of_slash = run.session.path(&run.bucket, "");
+    let hides_keys = run.source.is_minio() && run.session.client().find(&of_slash).await?.is_some();
+    if hides_keys || read(run, "policy").await?.is_some() || read(run, "lifecycle").await?.is_some() {
+        return Err(ImportError::conflict(
+            "the source's settings could open, expire or hide the objects that were written",
+        ));
+    }
+    Ok(())
+}
+
 /// Creates the bucket, with the settings that must be in force before its objects arrive.
 pub(super) async fn begin(run: &Run, kind: &Kind) -> Result<()> {
     let Run {
@@ -263,6 +298,7 @@ pub(super) async fn begin(run: &Run, kind: &Kind) -> Result<()> {
         }
         run.tell(Event::Updated(format!("{bucket}: new bucket")));
     }
+    check_own_access(run).await?;
     if !options.dry_run && !is_from(&node(run).await?, &run.source) {
         buckets::set_bucket(session, bucket, IMPORTED_FROM, Some(&run.source.remote.url())).await?;
     }

@@ -15,7 +15,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use minfs_client::proto::object_keys::NULL;
+use minfs_client::proto::object_keys::{NULL, stamp_of};
 use minfs_client::proto::v1::{Condition, DeleteObject, ObjectVersion};
 use minfs_client::{Error, Operation, Reason};
 
@@ -101,6 +101,10 @@ fn etag(version: &ObjectVersion) -> Option<String> {
 
 /// Returns whether `ours` was imported from `theirs`.
 fn is_copy(ours: &ObjectVersion, theirs: &SourceVersion) -> bool {
+    // After the switch, the source's address leads to this cluster itself.
+    if stamp_of(&theirs.id) == Some(ours.stored) {
+        return true;
+    }
     let Some(record) = record_of(ours).filter(|record| record.id == theirs.id) else {
         return false;
     };

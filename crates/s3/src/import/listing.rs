@@ -98,8 +98,7 @@ impl<'a> SourceKeys<'a> {
                 // A page repeats versions if the one at which it should begin has been deleted.
                 let mut seen = HashSet::new();
                 versions.retain(|(_, version)| seen.insert(version.id.clone()));
-                // Some servers list all delete markers after all versions.
-                versions.sort_by_key(|(is_latest, version)| Reverse((*is_latest, version.modified_ms)));
+                sort_newest_first(&mut versions);
                 return Ok(Some((
                     key,
                     versions.into_iter().rev().map(|(_, version)| version).collect(),
@@ -179,6 +178,24 @@ impl<'a> SourceKeys<'a> {
         self.open_key = last_key.filter(|_| is_truncated);
         Ok(())
     }
+}
+
+/// Puts the delete markers between the versions by their times, because some servers list them apart. The versions keep
+/// their listed order, because SeaweedFS shows a wrong time for the version `null`.
+fn sort_newest_first(listed: &mut Vec<(bool, SourceVersion)>) {
+    listed.sort_by_key(|(is_latest, _)| !is_latest);
+    let mut earliest = i64::MAX;
+    let mut ranked = Vec::new();
+    for (is_latest, version) in listed.drain(..) {
+        let mut time = version.modified_ms;
+        if version.etag.is_some() {
+            earliest = earliest.min(time);
+            time = earliest;
+        }
+        ranked.push((Reverse((is_latest, time)), (is_latest, version)));
+    }
+    ranked.sort_by_key(|(rank, _)| *rank);
+    listed.extend(ranked.into_iter().map(|(_, entry)| entry));
 }
 
 /// The versions in the cluster's bucket, in the order of their keys.
