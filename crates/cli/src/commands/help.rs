@@ -13,7 +13,6 @@ use crate::shared::output::Output;
 pub(crate) const TEMPLATE: &str = "\
 {about}
 {usage-heading} {usage}
-
 Look around
   ls           list directories           find         by name, size or time
   stat         show attributes            cat          print files

@@ -180,22 +180,13 @@ impl<'a> SourceKeys<'a> {
     }
 }
 
-/// Puts the delete markers between the versions by their times, because some servers list them apart. The versions keep
-/// their listed order, because SeaweedFS shows a wrong time for the version `null`.
-fn sort_newest_first(listed: &mut Vec<(bool, SourceVersion)>) {
-    listed.sort_by_key(|(is_latest, _)| !is_latest);
-    let mut earliest = i64::MAX;
-    let mut ranked = Vec::new();
-    for (is_latest, version) in listed.drain(..) {
-        let mut time = version.modified_ms;
-        if version.etag.is_some() {
-            earliest = earliest.min(time);
-            time = earliest;
-        }
-        ranked.push((Reverse((is_latest, time)), (is_latest, version)));
+/// Sorts by time, because some servers list the delete markers apart. The latest version comes first whatever its time.
+/// If several claim to be the latest, as the version `null` does in SeaweedFS, the newest of them is.
+fn sort_newest_first(listed: &mut [(bool, SourceVersion)]) {
+    listed.sort_by_key(|(_, version)| Reverse(version.modified_ms));
+    if let Some(latest) = listed.iter().position(|(is_latest, _)| *is_latest) {
+        listed[..=latest].rotate_right(1);
     }
-    ranked.sort_by_key(|(rank, _)| *rank);
-    listed.extend(ranked.into_iter().map(|(_, entry)| entry));
 }
 
 /// The versions in the cluster's bucket, in the order of their keys.
@@ -330,5 +321,28 @@ impl<'a> Pairs<'a> {
             theirs,
             ours,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sorted_times(listed: [(bool, i64); 3]) -> [i64; 3] {
+        let version = |modified_ms| SourceVersion {
+            id: String::new(),
+            modified_ms,
+            size: 0,
+            etag: None,
+        };
+        let mut listed = listed.map(|(is_latest, time)| (is_latest, version(time)));
+        sort_newest_first(&mut listed);
+        listed.map(|(_, version)| version.modified_ms)
+    }
+
+    #[test]
+    fn only_one_version_counts_as_the_latest() {
+        assert_eq!(sorted_times([(true, 1), (true, 3), (false, 2)]), [3, 2, 1]);
+        assert_eq!(sorted_times([(false, 2), (true, 1), (false, 3)]), [1, 3, 2]);
     }
 }
