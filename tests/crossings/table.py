@@ -61,6 +61,8 @@ def copy_of_folder(folder):
 def check_that_each_field_has_a_row():
     """No door shows that JSON, so this reads its definition."""
     source = (Path(__file__).resolve().parents[2] / "crates/s3/src/store/attributes.rs").read_text()
-    fields = re.findall(r"^    (?:pub\S* )?(\w+):", re.search(r"struct Attributes \{(.*?)^\}", source, re.S | re.M)[1], re.M)
+    definition = re.search(r"struct Attributes \{(.*?)^\}", source, re.S | re.M)[1]
+    # A field that serde skips is not in the JSON.
+    fields = re.findall(r"(?<!#\[serde\(skip\)\]\n)^    (?:pub\S* )?(\w+):", definition, re.M)
     assert set(fields) == set(ROW_OF_FIELD), f"in only one of `Attributes` and the table: {set(fields) ^ set(ROW_OF_FIELD)}"
     assert set(ROW_OF_FIELD.values()) <= {field for row in TABLE for field in row}

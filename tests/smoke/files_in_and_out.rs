@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use tempfile::TempDir;
 
 use crate::support::blocks::{DataServers, content, impatient};
-use crate::support::cluster::{Cluster, EVENTUALLY, shared_turn};
+use crate::support::cluster::{Cluster, EVENTUALLY, shared_turn, turn};
 use crate::support::minfs::{done, ended, got, minfs, put};
 use crate::support::wait::until;
 
@@ -58,7 +58,8 @@ async fn files_of_every_size_are_read_back_unchanged() {
 
 #[tokio::test]
 async fn fifty_concurrent_puts_spread_their_blocks_evenly_and_overwriting_leaves_no_blocks() {
-    let _turn = shared_turn();
+    // Time matters here: a put avoids slow DataServers, and what it cannot abandon stays for the write lease.
+    let _turn = turn();
     let cluster = Cluster::formed(impatient()).await;
     let mut data = DataServers::started(&cluster, 4).await;
     let servers = cluster.servers();
