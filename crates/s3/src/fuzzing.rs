@@ -118,7 +118,7 @@ fn lifecycle(data: &[u8]) {
             .collect::<Vec<_>>()
     };
     let rules = checked(&raw);
-    rules.iter().flatten().for_each(deletes_nothing_at_once);
+    rules.iter().flatten().for_each(spares_what_is_new);
     let stored = stored_rules(serde_json::to_vec(&raw).expect("rules can be stored"));
     // Very deeply nested JSON can be written but not read back. That is acceptable only if a rule was invalid anyway.
     assert!(stored.map_or(rules.contains(&None), |stored| checked(&stored) == rules));
@@ -142,13 +142,14 @@ fn stored_rules(json: Vec<u8>) -> Option<RawRules> {
     BucketSettings::of(&bucket).lifecycle
 }
 
-fn deletes_nothing_at_once(rule: &Rule) {
+fn spares_what_is_new(rule: &Rule) {
     match rule.expiration {
         Some(Expiration::Days(days)) => assert!(days > 0),
         Some(Expiration::Date(ms)) => assert_eq!(ms % DAY_MS, 0),
         Some(Expiration::ExpiredDeleteMarker) | None => {}
     }
-    assert!(rule.upload_days != Some(0) && rule.noncurrent.is_none_or(|noncurrent| noncurrent.days > 0));
+    assert_ne!(rule.upload_days, Some(0));
+    assert!(rule.noncurrent.is_none_or(|it| it.days > 0 || it.spared > 0));
 }
 
 /// Fuzzes a policy for the bucket `b`. An accepted policy must be readable after it is stored, and may allow anonymous
