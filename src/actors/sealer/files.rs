@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use futures::future::join_all;
 use minfs_client::files::{Arbiter, FileChecksum};
-use minfs_proto::ids::{BlockId, InodeId};
+use minfs_proto::ids::{BlockId, InodeId, ServerId};
 use minfs_proto::path::CleanPath;
 use minfs_proto::v1::Block;
 use minfs_security::tickets::Operation;
@@ -22,7 +22,7 @@ use minfs_state::storage::StorageError;
 use minfs_state::storage::tables::StateView;
 
 use super::search::{Reachable, may_be_sealed, reachable};
-use super::{Pace, Sealer, is_away};
+use super::{Pace, Sealer, attendance, is_away};
 use crate::data_servers::messages::DataServerReports;
 use crate::gateway::Locator;
 
@@ -67,7 +67,8 @@ enum Verdict {
 pub(super) struct Walked {
     /// The blocks that the checksums of their files have not confirmed, and that agreement alone must not seal either.
     pub held: BTreeSet<u64>,
-    /// Whether a request has failed, so that another walk may seal more blocks even if nothing changes.
+    /// Whether a request has failed or a DataServer was missed, so that another walk may seal more blocks even if
+    /// nothing changes.
     pub is_interrupted: bool,
 }
 
@@ -161,13 +162,15 @@ fn next_files(
 }
 
 impl Sealer {
-    /// Seals the blocks of all files that match their checksums.
-    pub(super) async fn seal_files(&self) -> Result<Walked, StorageError> {
+    /// Seals the blocks of all files that match their checksums. `expected` is the [`attendance`] that the caller has seen.
+    pub(super) async fn seal_files(&self, expected: &[(ServerId, bool)]) -> Result<Walked, StorageError> {
         let mut walked = Walked::default();
         let mut cursor = Some(Cursor::Present(CleanPath::root()));
         let mut pace = Pace::new();
         while let Some(from) = cursor {
             let reports = self.reports().await;
+            // The caller would not notice a DataServer that is silent only during the walk.
+            walked.is_interrupted |= attendance(&reports) != expected;
             let (files, next) = self
                 .state
                 .read(|view| next_files(view, reports.listed().any(is_away), &from))?;

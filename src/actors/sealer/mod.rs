@@ -97,6 +97,8 @@ struct Backlog {
     walked: Walked,
     /// The [generation](DataServerReports::generation) of the reports at that walk, or `None` if a new walk is due.
     walked_at: Option<u64>,
+    /// The [`attendance`] at the start of this round.
+    attendance: Vec<(ServerId, bool)>,
     /// Whether a block has become disputed in this round.
     has_new_dispute: bool,
 }
@@ -196,7 +198,6 @@ impl Sealer {
     async fn seal_regularly(&self) {
         let mut backlog = Backlog::default();
         let (mut pause, mut retry_at) = (INTERVAL, Instant::now());
-        let mut servers = Vec::new();
         loop {
             sleep(INTERVAL).await;
             let counters = self.state.read(|view| view.counters());
@@ -216,9 +217,10 @@ impl Sealer {
             if !reports.are_whole() {
                 continue;
             }
-            let has_news = std::mem::take(&mut backlog.has_new_dispute) || servers != attendance(&reports);
+            let has_news =
+                std::mem::take(&mut backlog.has_new_dispute) || backlog.attendance != attendance(&reports);
             if has_news {
-                servers = attendance(&reports);
+                backlog.attendance = attendance(&reports);
                 pause = INTERVAL;
                 retry_at = Instant::now();
             }
@@ -265,7 +267,7 @@ impl Sealer {
                     || backlog.walked.held.contains(&it.block.id)
             };
             if backlog.walked_at.is_none() && found.unsealed.iter().any(needs_its_file) {
-                backlog.walked = self.seal_files().await?;
+                backlog.walked = self.seal_files(&backlog.attendance).await?;
                 backlog.walked_at = Some(reports.generation);
                 blocks.start = from;
                 continue;
