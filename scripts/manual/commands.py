@@ -57,7 +57,8 @@ def _groups(text: str) -> dict[str, list[str]]:
 
 def _parse(text: str) -> Help:
     about, _, rest = text.partition("Usage: ")
-    usage, _, rest = rest.partition("\n\n")
+    # Further lines of the usage are indented.
+    usage, rest = re.split(r"\n+(?=\S)", rest, maxsplit=1)
     sections: dict[str, list[Entry]] = {}
     commands: dict[str, list[str]] = {}
     if not re.match("Commands:|Arguments:|Options:", rest):
