@@ -2,6 +2,7 @@
 
 import contextlib
 import datetime
+import functools
 import http.client
 import http.server
 import json
@@ -115,6 +116,8 @@ class RoughProxy(http.server.ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), RoughHandler)
         self.source, self.url = source, f"http://127.0.0.1:{self.server_port}"
         self.damaged, self.seen = set(), set()
+        # What happens at the source just before a HEAD request.
+        self.before_head = []
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def handle_error(self, *_):
@@ -140,7 +143,10 @@ class RoughHandler(http.server.BaseHTTPRequestHandler):
         if self.command == "GET":
             self.wfile.write(body.upper() if body in self.server.damaged else body[: max(50_000, len(body) // 2)])
 
-    do_HEAD = do_GET
+    def do_HEAD(self):
+        while self.server.before_head:
+            self.server.before_head.pop()()
+        self.do_GET()
 
 
 class ImportCases:
@@ -192,6 +198,17 @@ class ImportCases:
                         running.communicate()
                 self.imported(bucket, "--delete", url=proxy.url)
                 self.assert_same(bucket)
+
+    def test_an_object_that_is_written_just_after_the_listing_keeps_its_time_and_its_versions(self):
+        for versioning in (False, True):
+            bucket, proxy = self.bucket(versioning), RoughProxy(self.url)
+            put = functools.partial(self.old.put_object, Bucket=bucket, Key="k", Body=b"x")
+            put()
+            self.imported(bucket)
+            self.old.delete_object(**address(bucket, listed(self.old, bucket)[0]))
+            proxy.before_head += [put, put]
+            self.imported(bucket, "--delete", url=proxy.url)
+            self.assert_same(bucket)
 
     def test_a_folder_object_a_lone_marker_and_an_ended_retention(self):
         at = {"Bucket": self.bucket(ObjectLockEnabledForBucket=True)}

@@ -33,13 +33,16 @@ class FromMinfs(imports.ImportCases, unittest.TestCase):
         self.assertEqual(self.imported(url=source.endpoint, failures=1)["failed"][0]["what"], "the deletion of gone")
 
     def test_the_policy_of_the_source_opens_no_object_that_was_here_before(self):
-        bucket = self.bucket()
-        statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{bucket}/*"}
-        self.old.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
-        self.new.create_bucket(Bucket=bucket)
-        self.new.put_object(Bucket=bucket, Key="own")
-        self.imported(bucket, failures=1)
-        self.assertIn(b"is private", self.site.minfs("public", f"/{bucket}"))
+        for comes_later in (False, True):
+            bucket = self.bucket()
+            self.new.create_bucket(Bucket=bucket)
+            self.new.put_object(Bucket=bucket, Key="own")
+            if comes_later:
+                self.imported(bucket)
+            statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{bucket}/*"}
+            self.old.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
+            self.imported(bucket, failures=1)
+            self.assertIn(b"is private", self.site.minfs("public", f"/{bucket}"))
 
     def test_an_import_from_the_cluster_itself_copies_nothing(self):
         bucket = self.bucket(versioning=True)

@@ -36,6 +36,9 @@ const IMPORTED_SETTINGS: &str = "s3.imported.settings";
 /// The extended attribute of a bucket with the URL from which it was last imported, as JSON.
 const IMPORTED_FROM: &str = "s3.imported.from";
 
+/// The extended attribute that marks a bucket which had objects of its own before its first import.
+const SHARED: &str = "s3.imported.shared";
+
 /// The settings that are not imported: the subresource, an element that shows that it is set, and what to do.
 const LEFT_BEHIND: [(&str, &str, &str); 4] = [
     (
@@ -212,6 +215,20 @@ async fn set(run: &Run, name: &str, setting: Setting) -> Result<()> {
     if !is_equal && hash(&ours) != imported && !run.options.overwrite {
         return Err(ImportError::conflict("it was changed"));
     }
+    let reaches_objects = matches!(
+        setting,
+        Setting::Access("policy", _) | Setting::Attribute(LIFECYCLE, _)
+    );
+    if reaches_objects
+        && ours.is_null()
+        && !is_equal
+        && bucket.extended.contains_key(SHARED)
+        && !run.options.overwrite
+    {
+        return Err(ImportError::conflict(
+            "it could open or expire the objects that were written",
+        ));
+    }
     if !run.options.dry_run {
         let path = run.session.bucket_path(&run.bucket);
         let mut steps = vec![require(&path, bucket.version)];
@@ -278,6 +295,9 @@ async fn check_own_access(run: &Run) -> Result<()> {
             "the source's settings could open, expire or hide the objects that were written",
         ));
     }
+    if !run.options.dry_run {
+        buckets::set_bucket(&run.session, &run.bucket, SHARED, Some(&true)).await?;
+    }
     Ok(())
 }
 
@@ -316,7 +336,7 @@ pub(super) async fn begin(run: &Run, kind: &Kind) -> Result<()> {
     }
     let policy = match policy(run).await {
         Ok(policy) => policy,
-        // The policy of an earlier run could allow more than the source does by now, so it goes.
+        // Remove the policy that an earlier run has imported, because it could allow more than the source's present policy.
         Err(error) => run
             .fail(format!("{bucket}: policy"), error)
             .await

@@ -83,13 +83,23 @@ async fn attempt(run: &Run, pair: &mut Pair, is_last: bool) -> Result<()> {
 }
 
 async fn versions_at_source(run: &Run, key: &str) -> Result<Vec<SourceVersion>> {
+    if let Some(versions) = listed_at_source(run, key).await? {
+        return Ok(versions);
+    }
+    let Some(current) = run.source.current(&run.bucket, key).await? else {
+        return Ok(Vec::new());
+    };
+    // The object may have been written just after the listing. Only a listing tells its exact time and its older versions.
+    Ok(listed_at_source(run, key).await?.unwrap_or_else(|| vec![current]))
+}
+
+async fn listed_at_source(run: &Run, key: &str) -> Result<Option<Vec<SourceVersion>>> {
     let first = SourceKeys::new(&run.source, &run.bucket, run.has_versions, key)
         .next()
         .await?;
-    match first {
-        Some((listed, versions)) if listed == key => Ok(versions),
-        Some(_) | None => Ok(Vec::from_iter(run.source.current(&run.bucket, key).await?)),
-    }
+    Ok(first
+        .filter(|(listed, _)| listed == key)
+        .map(|(_, versions)| versions))
 }
 
 fn etag(version: &ObjectVersion) -> Option<String> {
@@ -101,8 +111,12 @@ fn etag(version: &ObjectVersion) -> Option<String> {
 
 /// Returns whether `ours` was imported from `theirs`.
 fn is_copy(ours: &ObjectVersion, theirs: &SourceVersion) -> bool {
-    // After the switch, the source's address leads to this cluster itself.
-    if stamp_of(&theirs.id) == Some(ours.stored) {
+    // After the switch, the source's address leads to this cluster itself. The id alone does not show that, because two
+    // clusters give the same id to what they store in the same millisecond.
+    if stamp_of(&theirs.id) == Some(ours.stored)
+        && etag(ours) == theirs.etag
+        && record_of(ours).is_none_or(|record| record.modified_ms == theirs.modified_ms)
+    {
         return true;
     }
     let Some(record) = record_of(ours).filter(|record| record.id == theirs.id) else {

@@ -49,7 +49,7 @@ pub(crate) struct Import {
     /// Also copy the objects in this file, one BUCKET/KEY on each line. MinIO does not list a/b if it has an object a
     #[arg(long, value_name = "FILE")]
     keys: Option<PathBuf>,
-    /// Write a file for `minfs apply` with the users and keys in this archive of `mc admin cluster iam export`
+    /// Read users and keys from this archive, which `mc admin cluster iam export` creates. Write them to a file for `minfs apply`
     #[arg(long, value_name = "ZIP")]
     iam: Option<PathBuf>,
     /// The file that --iam writes. The secrets go into a directory beside it

@@ -75,7 +75,7 @@ impl<'a> UsersFile<'a> {
         let mut writers = Vec::new();
         for user in users {
             let id = &user.keys[0].id;
-            // A key must not join another user of the same name, whose rights it would get.
+            // Choose a new name if another user has this one. Otherwise the imported key would get that user's rights.
             let holder = present.iter().find(|it| it.keys.iter().any(|key| key.id == *id));
             let name = holder.map_or_else(|| new_name(id, &mut taken), |holder| holder.name.clone());
             if name != *id {
@@ -157,7 +157,7 @@ impl<'a> UsersFile<'a> {
         self.outdated
             .into_iter()
             .for_each(|(what, why)| tally.fail(what, why));
-        // The copy shows whether somebody has edited the file of an earlier run.
+        // Each run saves a copy of the users file. If the file differs from that copy, somebody has edited it.
         if !options.overwrite && fs::read(self.path).is_ok_and(|old| fs::read(&self.copy).ok() != Some(old)) {
             tally.fail(
                 "the users".to_owned(),
