@@ -49,6 +49,8 @@ class Tally:
         self.file = tempfile.NamedTemporaryFile("a", buffering=1, prefix="minfs-skips-")
         self.failed_steps = tempfile.NamedTemporaryFile("r", prefix="minfs-failures-")
         self.failed_tests: list[str] = []
+        # What each failed Rust test has printed.
+        self.outputs: dict[str, list[str]] = {}
         # The Rust tests that were started.
         self.ran: list[str] = []
         self.ignored: list[str] = []
@@ -61,7 +63,12 @@ class Tally:
 
     def corrected(self, lines: Iterator[str]) -> Iterator[str]:
         test, skipped = None, 0
+        output: list[str] | None = None
         for line in lines:
+            if found := re.fullmatch(r"---- (\S+) stdout ----|failures:", line):
+                output = self.outputs.setdefault(found[1], []) if found[1] else None
+            elif output is not None and line.strip():
+                output.append(line)
             # With one thread, the output of a test stands between its name and its result.
             result = line
             if re.fullmatch(r"running \d+ tests?", line):
@@ -120,6 +127,9 @@ class Tally:
         for reason in dict.fromkeys(why for _, why in skips):
             names = [name for name, why in skips if why == reason]
             print(f"SKIPPED {len(names)}, {reason}: {', '.join(names)}")
+        # A long log is often cut to its end, so the causes are repeated there.
+        for test, output in self.outputs.items():
+            print(f"The output of {test} ends with:", *(f"    {line[:200]}" for line in output[-25:]), sep="\n")
         for step in self.failed_steps.read().splitlines():
             print(f"FAILED step: {step}")
         for test in self.failed_tests:
