@@ -127,20 +127,59 @@ def test_an_unsigned_chunk_has_any_size(bucket):
     assert content(bucket, "k") == data
 
 
-def test_signed_chunks_are_verified(bucket):
-    chunks = [os.urandom(100_000), b"end", b""]
-    request = AWSRequest("PUT", f"{ENDPOINT}/{bucket}/k", {"x-amz-decoded-content-length": "100003"})
-    signer = botocore.auth.S3SigV4Auth(KEY, "s3", "us-east-1")
-    signer.payload = lambda _: "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"
+def signed_chunks(url, chunks, region, trailer):
+    """Returns the headers and the parts of the body."""
+    headers = {"x-amz-decoded-content-length": str(sum(map(len, chunks)))} | ({"x-amz-trailer": "x-amz-checksum-sha256"} if trailer else {})
+    request = AWSRequest("PUT", url, headers)
+    signer = botocore.auth.S3SigV4Auth(KEY, "s3", region)
+    signer.payload = lambda _: "STREAMING-AWS4-HMAC-SHA256-PAYLOAD" + "-TRAILER" * trailer
     signer.add_auth(request)
-    signature, body = request.headers["Authorization"][-64:], b""
-    for chunk in chunks:
-        lines = ["AWS4-HMAC-SHA256-PAYLOAD", request.context["timestamp"], signer.credential_scope(request), signature]
-        signature = signer.signature("\n".join(lines + [hashlib.sha256(one).hexdigest() for one in (b"", chunk)]), request)
-        body += b"%x;chunk-signature=%b\r\n%b\r\n" % (len(chunk), signature.encode(), chunk)
-    for sent, code in ((body, None), (body.replace(b"end", b"END"), "SignatureDoesNotMatch")):
-        assert unsigned("PUT", request.url, request.headers.items(), sent).code == code
-    assert content(bucket, "k") == b"".join(chunks)
+    signatures = [request.headers["Authorization"][-64:]]
+
+    def sign(kind, *hashed):
+        lines = [f"AWS4-HMAC-SHA256-{kind}", request.context["timestamp"], signer.credential_scope(request), signatures[-1]]
+        signatures.append(signer.signature("\n".join(lines + [hashlib.sha256(one).hexdigest() for one in hashed]), request))
+        return signatures[-1].encode()
+
+    parts = [b"%x;chunk-signature=%b\r\n%b\r\n" % (len(chunk), sign("PAYLOAD", b"", chunk), chunk) for chunk in [*chunks, b""]]
+    if trailer:
+        line = b"x-amz-checksum-sha256:" + base64.b64encode(hashlib.sha256(b"".join(chunks)).digest())
+        parts[-1] = parts[-1][:-2] + b"%b\r\nx-amz-trailer-signature:%b\r\n\r\n" % (line, sign("TRAILER", line + b"\n"))
+    return request.headers.items(), parts
+
+
+def test_signed_chunks_are_verified(bucket):
+    url, wrong = f"{ENDPOINT}/{bucket}/k", "SignatureDoesNotMatch"
+    for size, region, trailer in [(9, "EU", False), (100_000, "us-east-1", True), (4 * MIB - 3, "us-east-1", False)]:
+        put(bucket, "k", body=b"old")
+        chunks = [os.urandom(size), b"end"]
+        headers, (first, second, last) = signed_chunks(url, chunks, region, trailer)
+        for rest, code in [
+            (second.replace(b"end", b"END") + last, wrong),
+            (b"3\r\nend\r\n" + last, wrong),
+            (last, wrong),
+            (second + last[:-5] + b"x\r\n\r\n", wrong),
+            (second + last + b"x-amz-checksum-crc32:AAAAAA==\r\n", wrong),
+            (second, "IncompleteBody"),
+        ]:
+            assert unsigned("PUT", url, headers, first + rest).code == code, rest
+        assert content(bucket, "k") == b"old"
+        assert unsigned("PUT", url, headers, first + second + last).code is None
+        assert content(bucket, "k") == b"".join(chunks)
+
+
+def test_content_with_another_hash_is_not_stored(bucket):
+    for size in (0, 9, 100_000, 4 * MIB):
+        put(bucket, "k", body=b"old")
+        body = os.urandom(size)
+        right, other = hashlib.sha256(body), hashlib.sha256(b"other")
+        for signed_hash, checksum, code in [(other, other, "XAmzContentSHA256Mismatch"), (right, other, "BadDigest"), (right, right, None)]:
+            request = AWSRequest("PUT", f"{ENDPOINT}/{bucket}/k", {"x-amz-checksum-sha256": base64.b64encode(checksum.digest()).decode()})
+            signer = botocore.auth.S3SigV4Auth(KEY, "s3", "us-east-1")
+            signer.payload = lambda _, signed_hash=signed_hash: signed_hash.hexdigest()
+            signer.add_auth(request)
+            assert unsigned("PUT", request.url, request.headers.items(), body).code == code
+            assert content(bucket, "k") == (b"old" if code else body)
 
 
 def test_many_large_bodies_at_once_stay_within_the_budget(bucket):

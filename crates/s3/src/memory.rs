@@ -17,8 +17,7 @@ const MAX_WAIT: Duration = Duration::from_secs(15);
 
 /// All memory budgets of a gateway. The budgets are separate, so that clients that upload slowly cannot block reads.
 pub(crate) struct Memory {
-    /// The budget for request bodies that are held in memory completely: XML, the files of form uploads, and signed
-    /// chunks.
+    /// The budget for request bodies that are held in memory completely: XML, and the files of form uploads.
     pub(crate) bodies: Budget,
     /// The budget for the work of handlers, and for their responses until these are sent.
     pub(crate) work: Budget,

@@ -57,20 +57,50 @@ impl Link<'_> {
     }
 }
 
+/// The key with which Signature Version 4 signs one request and its chunks.
+#[derive(Clone)]
+pub(crate) struct SigningKey {
+    key: hmac::Key,
+    /// The lines with the time and the scope, which each signed text has.
+    context: String,
+}
+
+impl SigningKey {
+    /// `time` has the format of [`Link::made`].
+    pub(crate) fn new(time: &str, region: &str, secret: &str) -> Self {
+        let scope = [
+            time.split('T').next().unwrap_or_default(),
+            region,
+            "s3",
+            "aws4_request",
+        ];
+        let mut key = hmac::Key::new(hmac::HMAC_SHA256, format!("AWS4{secret}").as_bytes());
+        for part in scope {
+            key = hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&key, part.as_bytes()).as_ref());
+        }
+        SigningKey {
+            key,
+            context: format!("{time}\n{}", scope.join("/")),
+        }
+    }
+
+    pub(crate) fn sign(&self, algorithm: &str, hashes: &str) -> String {
+        let text = format!("{algorithm}\n{}\n{hashes}", self.context);
+        hex(hmac::sign(&self.key, text.as_bytes()).as_ref())
+    }
+}
+
+/// Returns the SHA-256 of `text` in hexadecimal digits.
+pub(crate) fn sha256_of(text: &str) -> String {
+    hex(digest(&SHA256, text.as_bytes()).as_ref())
+}
+
+/// Compares two signatures. The time that a comparison of their hashes takes says nothing about the right signature.
+pub(crate) fn is_same_signature(right: &str, sent: &str) -> bool {
+    digest(&SHA256, right.as_bytes()).as_ref() == digest(&SHA256, sent.as_bytes()).as_ref()
+}
+
 /// Returns the signature of a canonical request. `time` has the format of [`Link::made`].
 pub(crate) fn signature_of(request: &str, time: &str, region: &str, secret: &str) -> String {
-    let scope = [
-        time.split('T').next().unwrap_or_default(),
-        region,
-        "s3",
-        "aws4_request",
-    ];
-    let request = hex(digest(&SHA256, request.as_bytes()).as_ref());
-    let signed = format!("AWS4-HMAC-SHA256\n{time}\n{}\n{request}", scope.join("/"));
-    let sign = |key: Vec<u8>, text: &str| {
-        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), text.as_bytes());
-        tag.as_ref().to_vec()
-    };
-    let key = scope.into_iter().fold(format!("AWS4{secret}").into_bytes(), sign);
-    hex(&sign(key, &signed))
+    SigningKey::new(time, region, secret).sign("AWS4-HMAC-SHA256", &sha256_of(request))
 }

@@ -20,10 +20,14 @@ use tokio::time::{Instant, Sleep, sleep, timeout_at};
 
 use crate::handlers::call::{Call, Trailers};
 use crate::handlers::checksums::{algorithm_of, checksums_in};
-use crate::handlers::errors::{Failed, custom_error, error};
+use crate::handlers::errors::{Failed, error};
 use crate::handlers::fields::text_of;
 use crate::store::checksums::{StoredChecksum, Summing};
 use crate::store::write::{MAX_PUT, UploadBody};
+
+/// The header with the hash that a Version 4 signature covers.
+pub(crate) const SHA256: &str = "x-amz-content-sha256";
+pub(crate) const SHA256_OF_NOTHING: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
 /// The checksums that the client declares for the content, in headers or in trailing headers.
 pub(crate) struct Announced {
@@ -56,6 +60,12 @@ impl Announced {
         let behind = text_of(headers, "x-amz-trailer").unwrap_or_default();
         for algorithm in behind.split(',').filter_map(algorithm_of) {
             add(algorithm, None);
+        }
+        // The body is already checked against this hash, so do not hash it a second time.
+        if let Some((summing, _)) = checksums.iter_mut().find(|(it, _)| it.algorithm() == "SHA256")
+            && let Some(known) = text_of(headers, SHA256).and_then(|hash| Summing::of_known_sha256(&hash))
+        {
+            *summing = known;
         }
         Self {
             md5: text_of(headers, "content-md5")
@@ -290,21 +300,7 @@ impl Stream for Arriving {
     }
 }
 
-/// Converts an error from reading a request body into an S3 error. The error types of s3s are private, so this function
-/// matches on their text.
+/// Converts an error from reading a request body into an S3 error.
 pub(crate) fn of_body(failure: &StdError) -> S3Error {
-    let why = failure.to_string();
-    if why.contains("Sha256Mismatch") {
-        return other_sha256();
-    }
-    let code = match why.contains("SignatureMismatch") {
-        true => S3ErrorCode::SignatureDoesNotMatch,
-        false => S3ErrorCode::IncompleteBody,
-    };
-    error(code, format!("the content cannot be read: {why}"))
-}
-
-pub(crate) fn other_sha256() -> S3Error {
-    let why = "the content has another SHA-256 than x-amz-content-sha256 says";
-    custom_error("XAmzContentSHA256Mismatch", http::StatusCode::BAD_REQUEST, why)
+    s3_error!(IncompleteBody, "the content cannot be read: {failure}")
 }

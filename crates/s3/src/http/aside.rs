@@ -1,78 +1,95 @@
-//! Handles request bodies that are kept away from s3s ("taken aside") while it verifies the signature.
+//! Verifies and decodes the body of a request. `service` keeps each body away from s3s ("takes it aside") while s3s
+//! verifies the signature of the headers.
 //!
-//! This is necessary because s3s decodes chunks only if the headers contain a Version 4 signature, and refuses content
-//! of unknown length.
+//! s3s hashes at half the speed of `ring` on a CPU without SHA instructions. It also keeps each chunk in memory, decodes
+//! chunks only behind a Version 4 signature in the headers, and refuses content of unknown length.
 //!
-//! Invariant: a body that is taken aside is still checked against `x-amz-content-sha256`.
-
-use std::sync::Arc;
+//! Invariant: if a handler finds a hash in `x-amz-content-sha256`, the content ends with an error unless it has that hash.
 
 use futures::{TryStreamExt, stream};
 use http::{HeaderMap, header};
 use minfs_security::hex;
+use ring::digest::{self, Context};
 use s3s::dto::StreamingBlob;
 use s3s::stream::ByteStream;
 use s3s::{Body, S3Result, s3_error};
-use sha2::{Digest, Sha256};
 
 use crate::handlers::call::Trailers;
-use crate::handlers::content::{of_body, other_sha256};
+use crate::handlers::content::{SHA256, SHA256_OF_NOTHING, of_body};
+use crate::handlers::errors::custom_error;
 use crate::handlers::fields::text_of;
 use crate::http::caller::Caller;
-use crate::http::chunks;
-use crate::memory::Memory;
+use crate::http::chunks::{self, Chain};
 
-pub(crate) const SHA256: &str = "x-amz-content-sha256";
-pub(crate) const SHA256_OF_NOTHING: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 const DECODED_LENGTH: &str = "x-amz-decoded-content-length";
 
-/// Returns whether the `x-amz-content-sha256` header announces content in the `aws-chunked` encoding.
-pub(crate) fn is_streaming(headers: &HeaderMap) -> bool {
-    let mut hashes = headers.get_all(SHA256).iter();
-    hashes.any(|hash| hash.as_bytes().starts_with(b"STREAMING-"))
-}
-
-pub(crate) fn has_unknown_length(body: &Body) -> bool {
-    body.remaining_length().exact().is_none()
-}
-
-/// Returns the content of a body that was kept away from s3s. Chunked content is decoded, and its decoded length is put
-/// into `headers`. Other content is checked against its declared SHA-256 as it is read.
+/// Returns the content of `body`. Chunked content is decoded, and its decoded length is put into `headers`.
+///
+/// `signed` has the `Authorization` header and the secret key, if that header has a Version 4 signature.
 pub(crate) fn content_of(
     body: Body,
     headers: &mut HeaderMap,
     caller: &Caller,
-    memory: &Arc<Memory>,
+    signed: Option<(&str, &str)>,
 ) -> S3Result<(Body, Option<Trailers>)> {
-    let says_chunked =
-        text_of(headers, "content-encoding").is_some_and(|names| names.contains("aws-chunked"));
-    let has_more = headers.contains_key(DECODED_LENGTH) || headers.contains_key("x-amz-trailer");
-    if is_streaming(headers) || says_chunked && has_more {
-        headers.remove(header::CONTENT_LENGTH);
-        if let Some(length) = headers.get(DECODED_LENGTH).cloned() {
-            headers.insert(header::CONTENT_LENGTH, length);
-        }
-        let (body, trailers) = chunks::decoded(body, caller, memory);
-        return Ok((body, Some(trailers)));
-    }
-    let expected = match text_of(headers, SHA256) {
-        Some(hash) if hash.len() == 64 => hash.to_ascii_lowercase(),
-        Some(hash) if hash != "UNSIGNED-PAYLOAD" => {
-            return Err(s3_error!(InvalidArgument, "{SHA256} is not valid: {hash}"));
-        }
-        Some(_) | None => return Ok((body, None)),
+    let hash = text_of(headers, SHA256).unwrap_or_default();
+    let length = body.remaining_length().exact();
+    let is_streaming = hash.starts_with("STREAMING-");
+    let body = match hash.as_str() {
+        "" | "UNSIGNED-PAYLOAD" => body,
+        SHA256_OF_NOTHING if length == Some(0) => body,
+        _ if is_streaming => body,
+        _ if hash.len() == 64 => checked(body, hash.to_ascii_lowercase(), caller),
+        _ => return Err(s3_error!(InvalidArgument, "{SHA256} is not valid: {hash}")),
     };
-    let state = (StreamingBlob::from(body), Sha256::new(), expected, caller.clone());
-    let checked = stream::try_unfold(state, |(mut body, hash, expected, caller)| async move {
-        match body.try_next().await {
-            Ok(Some(piece)) => Ok(Some((
-                piece.clone(),
-                (body, hash.chain_update(piece), expected, caller),
-            ))),
-            Ok(None) if hex(&hash.finalize()) == expected => Ok(None),
-            Ok(None) => Err(caller.refuse_body(other_sha256())),
-            Err(failure) => Err(caller.refuse_body(of_body(&failure))),
+    let looks_chunked = text_of(headers, "content-encoding")
+        .is_some_and(|names| names.contains("aws-chunked"))
+        && (headers.contains_key(DECODED_LENGTH) || headers.contains_key("x-amz-trailer"));
+    let is_chunked = is_streaming || looks_chunked && (signed.is_none() || length.is_none());
+    if !is_chunked {
+        return Ok((body, None));
+    }
+    if !is_streaming && hash.len() == 64 {
+        // This is the hash of the encoded body, and not that of the content.
+        headers.remove(SHA256);
+    }
+    headers.remove(header::CONTENT_LENGTH);
+    if let Some(length) = headers.get(DECODED_LENGTH).cloned() {
+        headers.insert(header::CONTENT_LENGTH, length);
+    }
+    let chain = signed
+        .filter(|_| is_streaming && hash != "STREAMING-UNSIGNED-PAYLOAD-TRAILER")
+        .map(|(authorization, secret)| Chain::new(authorization, headers, secret));
+    let (content, trailers) = chunks::decoded(body, chain, caller);
+    Ok((content, Some(trailers)))
+}
+
+/// Returns a body that ends with an error unless its SHA-256 is `expected`.
+fn checked(body: Body, expected: String, caller: &Caller) -> Body {
+    let state = (
+        StreamingBlob::from(body),
+        Context::new(&digest::SHA256),
+        expected,
+        caller.clone(),
+    );
+    let checked = stream::try_unfold(state, |(mut body, mut hash, expected, caller)| async move {
+        let next = body
+            .try_next()
+            .await
+            .map_err(|failure| caller.refuse_body(of_body(&failure)))?;
+        if let Some(piece) = next {
+            hash.update(&piece);
+            return Ok(Some((piece, (body, hash, expected, caller))));
         }
+        if hex(hash.finish().as_ref()) == expected {
+            return Ok(None);
+        }
+        let why = "the content has another SHA-256 than x-amz-content-sha256 says";
+        Err(caller.refuse_body(custom_error(
+            "XAmzContentSHA256Mismatch",
+            http::StatusCode::BAD_REQUEST,
+            why,
+        )))
     });
-    Ok((StreamingBlob::wrap::<_, std::io::Error>(checked).into(), None))
+    StreamingBlob::wrap::<_, std::io::Error>(checked).into()
 }

@@ -1,59 +1,83 @@
-//! Limits the size of the chunks in `aws-chunked` content, before s3s decodes it.
+//! Decodes content in the `aws-chunked` encoding, and verifies the signatures of its chunks and its trailer. `aside`
+//! calls it.
 //!
-//! s3s keeps each chunk in memory until it is complete, and a chunk may announce 4 GiB. Some SDKs send a whole object
-//! as one unsigned chunk, so unsigned chunks are split into small ones. A signed chunk cannot be split. Instead its
-//! size is limited, and memory is reserved for it.
+//! Content is passed on as it arrives, so a chunk of any size takes no memory.
+//!
+//! Invariant: the stream ends without an error only if every signature is right. Nothing is committed before that end.
 
 use std::sync::{Arc, OnceLock};
 
-use bytes::{Bytes, BytesMut};
-use futures::{StreamExt, TryStreamExt, stream};
-use minfs_client::proto::metadata::ANONYMOUS;
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use http::HeaderMap;
+use minfs_security::hex;
+use ring::digest::{Context, SHA256};
 use s3s::dto::StreamingBlob;
 use s3s::{Body, S3Error, S3Result, s3_error};
 
 use crate::handlers::call::Trailers;
-use crate::handlers::content::of_body;
+use crate::handlers::content::{SHA256_OF_NOTHING, of_body};
+use crate::handlers::fields::text_of;
 use crate::http::caller::Caller;
-use crate::memory::Memory;
+use crate::http::signature::field_in;
+use crate::presign::{SigningKey, is_same_signature, sha256_of};
 
-/// The maximum size of a signed chunk in bytes, as in MinIO. SDKs send chunks of 64 KiB to 1 MiB.
-const MAX_SIGNED: usize = 16 << 20;
-
-/// A signed chunk of up to this many bytes needs no memory reservation.
-const SMALL: usize = 64 << 10;
-
-/// The maximum length of a chunk's header line in bytes, as in s3s.
+/// The maximum length of a chunk's header line in bytes.
 const MAX_LINE: usize = 1024;
 
-const LINE_END: Bytes = Bytes::from_static(b"\r\n");
+/// The maximum length of all trailing headers in bytes.
+const MAX_TRAILER: usize = 16 << 10;
 
-/// Re-encodes a chunked body so that each chunk is small enough for s3s to keep in memory.
-pub(crate) fn bounded(body: Body, caller: &Caller, memory: &Arc<Memory>) -> Body {
-    let groups = stream::try_unfold(Chunks::new(body, caller, memory), |mut chunks| async move {
-        match chunks.next().await {
-            Ok(pieces) => Ok(pieces.map(|pieces| (stream::iter(pieces).map(Ok), chunks))),
-            Err(failure) => Err(chunks.caller.refuse_body(failure)),
-        }
-    });
-    StreamingBlob::wrap::<_, std::io::Error>(groups.try_flatten()).into()
+/// Verifies a chain of signatures, which begins with the signature of the request. Each covers the one before it.
+pub(crate) struct Chain {
+    key: SigningKey,
+    previous: String,
 }
 
-/// Decodes a chunked body into its content and its trailing headers. This is for requests whose chunks s3s does not
-/// decode. The signatures of such chunks cannot be verified.
-pub(crate) fn decoded(body: Body, caller: &Caller, memory: &Arc<Memory>) -> (Body, Trailers) {
-    let trailer = Arc::new(OnceLock::<String>::new());
-    let state = (Chunks::new(body, caller, memory), trailer.clone());
-    let content = stream::try_unfold(state, |(mut chunks, trailer)| async move {
-        match chunks.next_content(&trailer).await {
-            Ok(piece) => Ok(piece.map(|piece| (piece, (chunks, trailer)))),
-            Err(failure) => Err(chunks.caller.refuse_body(failure)),
+impl Chain {
+    /// `authorization` is the verified header as the client has sent it.
+    pub(crate) fn new(authorization: &str, headers: &HeaderMap, secret: &str) -> Chain {
+        let region = authorization.split('/').nth(2).unwrap_or_default();
+        let time = text_of(headers, "x-amz-date").unwrap_or_default();
+        Chain {
+            key: SigningKey::new(&time, region, secret),
+            previous: field_in(authorization, "Signature")
+                .unwrap_or_default()
+                .to_owned(),
+        }
+    }
+
+    fn verify(&mut self, algorithm: &str, hashes: &str, sent: &str) -> S3Result<()> {
+        self.previous = self.key.sign(algorithm, &format!("{}\n{hashes}", self.previous));
+        if !is_same_signature(&self.previous, sent) {
+            return Err(s3_error!(
+                SignatureDoesNotMatch,
+                "a chunk of the content has a wrong signature"
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Decodes a chunked body into its content and its trailing headers. Without a `chain`, the content counts as unsigned.
+pub(crate) fn decoded(body: Body, chain: Option<Chain>, caller: &Caller) -> (Body, Trailers) {
+    let trailer = Arc::new(OnceLock::new());
+    let chunks = Box::new(Chunks {
+        source: body.into(),
+        rest: Bytes::new(),
+        chain,
+        open: None,
+        trailer: trailer.clone(),
+    });
+    let content = stream::try_unfold((chunks, caller.clone()), |(mut chunks, caller)| async move {
+        match chunks.next().await {
+            Ok(piece) => Ok(piece.map(|piece| (piece, (chunks, caller)))),
+            Err(failure) => Err(caller.refuse_body(failure)),
         }
     });
     let value_of = move |wanted: &str| {
-        let mut lines = trailer.get()?.lines().filter_map(|line| line.split_once(':'));
-        let (_, value) = lines.find(|(name, _)| name.eq_ignore_ascii_case(wanted))?;
-        Some(value.trim().to_owned())
+        let (_, value) = trailer.get()?.iter().find(|(name, _)| name == wanted)?;
+        Some(value.clone())
     };
     (
         StreamingBlob::wrap::<_, std::io::Error>(content).into(),
@@ -61,21 +85,22 @@ pub(crate) fn decoded(body: Body, caller: &Caller, memory: &Arc<Memory>) -> (Bod
     )
 }
 
-enum DecoderState {
-    BeforeChunk,
-    /// Inside an unsigned chunk, with this many bytes left to read.
-    InChunk(usize),
-    /// After the last chunk. s3s limits the size of the trailing headers that follow.
-    InTrailer,
+/// A chunk whose header line has been read.
+struct Chunk {
+    /// The bytes of content that are still to be read.
+    left: usize,
+    hash: Context,
+    signature: String,
 }
 
 struct Chunks {
     source: StreamingBlob,
     /// The bytes that have been received but not yet passed on.
     rest: Bytes,
-    place: DecoderState,
-    caller: Caller,
-    memory: Arc<Memory>,
+    chain: Option<Chain>,
+    open: Option<Chunk>,
+    /// The trailing headers with their names in lower case, once they are verified.
+    trailer: Arc<OnceLock<Vec<(String, String)>>>,
 }
 
 fn not_valid(why: &str) -> S3Error {
@@ -83,107 +108,88 @@ fn not_valid(why: &str) -> S3Error {
 }
 
 impl Chunks {
-    fn new(body: Body, caller: &Caller, memory: &Arc<Memory>) -> Self {
-        Self {
-            source: body.into(),
-            rest: Bytes::new(),
-            place: DecoderState::BeforeChunk,
-            caller: caller.clone(),
-            memory: memory.clone(),
-        }
-    }
-
-    /// Returns the next bytes of the decoded content. At the end, stores the trailing headers in `trailer` and returns
-    /// `None`.
-    async fn next_content(&mut self, trailer: &OnceLock<String>) -> S3Result<Option<Bytes>> {
-        let mut behind = Vec::new();
-        while let Some(pieces) = self.next().await? {
-            match &pieces[..] {
-                [_line, content, _end] => return Ok(Some(content.clone())),
-                _ if behind.len() > MAX_LINE => return Err(not_valid("the trailer is too long")),
-                pieces => behind.extend(pieces.concat()),
-            }
-        }
-        match self.place {
-            DecoderState::InTrailer => {
-                trailer.get_or_init(|| String::from_utf8_lossy(&behind).into_owned());
-                Ok(None)
-            }
-            DecoderState::BeforeChunk | DecoderState::InChunk(_) => Err(not_valid("they end too early")),
-        }
-    }
-
-    /// Returns the next chunk as its header line, content and line end, or the next bytes of the trailer. Returns
-    /// `None` at the end of the body.
-    async fn next(&mut self) -> S3Result<Option<Vec<Bytes>>> {
-        if !matches!(self.place, DecoderState::InChunk(_)) && !self.has_more().await? {
+    /// Returns the next bytes of the content, or `None` at its end.
+    async fn next(&mut self) -> S3Result<Option<Bytes>> {
+        let mut chunk = match self.open.take() {
+            Some(chunk) => chunk,
+            None => self.begin_chunk().await?,
+        };
+        if chunk.left == 0 {
+            self.verify(chunk)?;
+            self.read_trailer().await?;
             return Ok(None);
         }
-        let left = match self.place {
-            DecoderState::InChunk(left) => left,
-            DecoderState::InTrailer => return Ok(Some(vec![std::mem::take(&mut self.rest)])),
-            DecoderState::BeforeChunk => {
-                let line = self.line().await?;
-                let (size, signature) = line.split_at(line.find(';').unwrap_or(line.len()));
-                let size =
-                    usize::from_str_radix(size, 16).map_err(|_| not_valid("a size is not a number"))?;
-                let line = Bytes::from(format!("{size:x}{signature}\r\n"));
-                if size == 0 {
-                    self.place = DecoderState::InTrailer;
-                    return Ok(Some(vec![line]));
-                } else if !signature.is_empty() {
-                    return Ok(Some(vec![line, self.signed(size).await?, LINE_END]));
-                }
-                size
-            }
-        };
-        let piece = self.piece(left).await?;
-        self.place = DecoderState::InChunk(left - piece.len());
-        if piece.len() == left {
-            self.end_chunk().await?;
+        let piece = self.piece(chunk.left).await?;
+        chunk.left -= piece.len();
+        if self.chain.is_some() {
+            chunk.hash.update(&piece);
         }
-        Ok(Some(vec![
-            format!("{:x}\r\n", piece.len()).into(),
-            piece,
-            LINE_END,
-        ]))
+        if chunk.left > 0 {
+            self.open = Some(chunk);
+        } else if self.line().await?.is_empty() {
+            self.verify(chunk)?;
+        } else {
+            return Err(not_valid("a chunk is longer than its size"));
+        }
+        Ok(Some(piece))
     }
 
-    /// Reads the whole content of a signed chunk.
-    async fn signed(&mut self, size: usize) -> S3Result<Bytes> {
-        if size > MAX_SIGNED {
-            return Err(s3_error!(
-                EntityTooLarge,
-                "a signed chunk has {MAX_SIGNED} bytes at most, not {size}"
-            ));
-        }
-        let reserved = match size > SMALL {
-            true => Some(
-                self.memory
-                    .bodies
-                    .reserve(self.caller.claimed().unwrap_or(ANONYMOUS), size)
-                    .await?,
-            ),
-            false => None,
-        };
-        // Copy into one buffer, because a list of tiny pieces could take many times the memory of their content.
-        let mut chunk = BytesMut::with_capacity(size);
-        while chunk.len() < size {
-            chunk.extend_from_slice(&self.piece(size - chunk.len()).await?);
-        }
-        self.end_chunk().await?;
-        Ok(match reserved {
-            Some(reserved) => reserved.held_by(chunk.freeze()),
-            None => chunk.freeze(),
+    async fn begin_chunk(&mut self) -> S3Result<Chunk> {
+        let line = self.line().await?;
+        let (size, extension) = line.split_once(';').unwrap_or((&line, ""));
+        Ok(Chunk {
+            left: usize::from_str_radix(size, 16).map_err(|_| not_valid("a size is not a number"))?,
+            hash: Context::new(&SHA256),
+            signature: extension
+                .strip_prefix("chunk-signature=")
+                .unwrap_or_default()
+                .to_owned(),
         })
     }
 
-    async fn end_chunk(&mut self) -> S3Result<()> {
-        self.place = DecoderState::BeforeChunk;
-        match self.line().await?.is_empty() {
-            true => Ok(()),
-            false => Err(not_valid("a chunk is longer than its size")),
+    fn verify(&mut self, chunk: Chunk) -> S3Result<()> {
+        let Some(chain) = &mut self.chain else {
+            return Ok(());
+        };
+        let hashes = format!("{SHA256_OF_NOTHING}\n{}", hex(chunk.hash.finish().as_ref()));
+        chain.verify("AWS4-HMAC-SHA256-PAYLOAD", &hashes, &chunk.signature)
+    }
+
+    async fn read_trailer(&mut self) -> S3Result<()> {
+        let mut text = Vec::new();
+        while self.has_more().await? {
+            if text.len() + self.rest.len() > MAX_TRAILER {
+                return Err(not_valid("the trailer is too long"));
+            }
+            text.extend(std::mem::take(&mut self.rest));
         }
+        let mut headers = Vec::new();
+        let mut signature = String::new();
+        for line in String::from_utf8_lossy(&text)
+            .lines()
+            .filter(|line| !line.trim().is_empty())
+        {
+            let (name, value) = line
+                .split_once(':')
+                .ok_or_else(|| not_valid("the trailer has a line that is no header"))?;
+            if name.eq_ignore_ascii_case("x-amz-trailer-signature") {
+                signature = value.trim().to_owned();
+            } else {
+                headers.push((name.to_ascii_lowercase(), value.trim().to_owned()));
+            }
+        }
+        headers.sort();
+        if let Some(chain) = &mut self.chain
+            && !(headers.is_empty() && signature.is_empty())
+        {
+            let lines: String = headers
+                .iter()
+                .flat_map(|(name, value)| [name, ":", value, "\n"])
+                .collect();
+            chain.verify("AWS4-HMAC-SHA256-TRAILER", &sha256_of(&lines), &signature)?;
+        }
+        self.trailer.get_or_init(|| headers);
+        Ok(())
     }
 
     /// Reads the next line, and returns it without the CRLF.
@@ -222,57 +228,51 @@ impl Chunks {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use futures::TryStreamExt;
     use minfs_client::keys::OneKey;
 
-    /// Returns the bytes that s3s receives for a body that arrives in these `pieces`, and the error code if the body is
-    /// refused.
-    async fn passed(pieces: &[&str]) -> (String, String) {
-        let pieces: Vec<_> = pieces
-            .iter()
-            .map(|piece| Bytes::from((*piece).to_owned()))
-            .collect();
+    use super::*;
+
+    /// Returns the content and the trailing CRC of a body that arrives in pieces of `step` bytes, or the error code.
+    async fn passed(body: &str, step: usize) -> Result<(String, Option<String>), String> {
+        let pieces = Vec::from_iter(body.as_bytes().chunks(step).map(Bytes::copy_from_slice));
         let body = StreamingBlob::wrap(stream::iter(pieces).map(std::io::Result::Ok));
         let caller = Caller::new(Arc::new(OneKey::new("key", "secret", "anna")), Default::default());
-        caller.secret_key("key").await.unwrap();
-        let (mut body, mut text) = (bounded(body.into(), &caller, &Arc::default()), String::new());
-        while let Some(Ok(bytes)) = body.next().await {
-            text.push_str(str::from_utf8(&bytes).unwrap());
+        let (content, trailers) = decoded(body.into(), None, &caller);
+        match content.try_collect::<Vec<_>>().await {
+            Ok(pieces) => Ok((
+                String::from_utf8(pieces.concat()).unwrap(),
+                trailers("x-amz-checksum-crc32c"),
+            )),
+            Err(_) => Err(caller.body_failure().unwrap().code().as_str().to_owned()),
         }
-        let code = caller
-            .body_failure()
-            .map(|failure| failure.code().as_str().to_owned());
-        (text, code.unwrap_or_default())
     }
 
     #[tokio::test]
-    async fn an_unsigned_chunk_is_passed_on_as_it_arrives() {
-        let (text, code) = passed(&["5\r", "\nab", "cde\r", "\n0\r\nsum:", "1\r\n\r\n"]).await;
-        assert_eq!(
-            (&*text, &*code),
-            ("2\r\nab\r\n3\r\ncde\r\n0\r\nsum:1\r\n\r\n", "")
-        );
-        let (text, code) = passed(&["fffffffff\r\nab"]).await;
-        assert_eq!((&*text, &*code), ("2\r\nab\r\n", "IncompleteBody"));
-    }
-
-    #[tokio::test]
-    async fn a_signed_chunk_stays_whole_up_to_its_limit() {
-        let content = "x".repeat(MAX_SIGNED - 1);
-        let pieces = ["1000000;s\r\nx", &content, "\r\n0;s\r\n\r\n"];
-        assert!(passed(&pieces).await == (pieces.concat(), String::new()));
-        assert_eq!(passed(&["1000001;s\r\n"]).await.1, "EntityTooLarge");
+    async fn the_content_does_not_depend_on_how_the_body_arrives() {
+        for step in 1..20 {
+            let found = passed(
+                "5\r\nabcde\r\n1\r\nf\r\n0\r\nX-Amz-Checksum-Crc32c: 1\n\r\n\r\n",
+                step,
+            )
+            .await;
+            assert_eq!(found, Ok(("abcdef".to_owned(), Some("1".to_owned()))));
+        }
     }
 
     #[tokio::test]
     async fn wrong_chunks_are_refused() {
         for body in [
+            "",
             "x\r\n",
             "1\r\nab\r\n",
+            "1\r\na\r\n",
             "2;s\r\na",
+            "0\r\nmore",
             &format!("{}\r\n", "0".repeat(MAX_LINE - 1)),
+            &format!("0\r\na:{}", "0".repeat(MAX_TRAILER)),
         ] {
-            assert_eq!(passed(&[body]).await.1, "IncompleteBody", "{body}");
+            assert_eq!(passed(body, 7).await.unwrap_err(), "IncompleteBody", "{body}");
         }
     }
 }

@@ -62,7 +62,7 @@ impl Handlers {
     /// Restores the headers and query parameters that were hidden from s3s, and returns the caller to authorize.
     /// `input` is the name of the input type that s3s has chosen, which must match the admitted operation.
     fn begin<T>(&self, request: &mut S3Request<T>, input: &str) -> S3Result<Authorizer> {
-        let Some(admitted) = request.extensions.remove::<Admitted>() else {
+        let Some(mut admitted) = request.extensions.remove::<Admitted>() else {
             return Err(s3_error!(AccessDenied, "the request is not signed"));
         };
         let (name, found) = (admitted.operation.name, input.trim_end_matches("Input"));
@@ -84,6 +84,8 @@ impl Handlers {
             request.headers = headers
                 .map(|(name, value)| (name.clone(), value.clone()))
                 .collect();
+            // Nothing checks the file against a field with this name.
+            admitted.headers.remove(handlers::content::SHA256);
         }
         request.headers.extend(admitted.headers);
         let call = Call {

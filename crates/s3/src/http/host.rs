@@ -1,15 +1,14 @@
 //! Finds the bucket of a request: either at the start of the host name (`photos.localhost`), or in the first segment of
-//! the path. Also tells a client the correct region if it has signed for an invalid region name.
+//! the path.
 
-use http::{HeaderMap, Request, StatusCode, Uri, header};
+use http::{HeaderMap, Request, Uri, header};
 use minfs_client::proto::object_keys::is_bucket_name;
 use percent_encoding::percent_decode_str;
+use s3s::S3Result;
 use s3s::host::{S3Host, VirtualHost};
 use s3s::validation::NameValidation;
-use s3s::{Body, HttpResponse, S3Result};
 
 use crate::http::operations::Level;
-use crate::http::regions::unusual_region;
 use crate::settings::Settings;
 
 /// The domains of this gateway. Each bucket can be addressed as a subdomain of them.
@@ -82,49 +81,9 @@ pub(crate) fn is_virtual_host(headers: &HeaderMap, settings: &Settings) -> bool 
     host.is_some_and(|host| bucket_in(host, &settings.domains).is_some())
 }
 
-/// Returns an error response that names the gateway's region, if the request has signed chunks for a region that s3s
-/// refuses. `regions` cannot sign such a request again, because the signatures of its chunks depend on the region, too.
-pub(crate) fn other_region<B>(request: &Request<B>, settings: &Settings) -> Option<HttpResponse> {
-    let signed = request.headers().get(header::AUTHORIZATION)?.to_str().ok()?;
-    let (_, credential) = signed.split_once("Credential=")?;
-    unusual_region(credential)?;
-    if !request
-        .headers()
-        .get("x-amz-content-sha256")?
-        .as_bytes()
-        .starts_with(b"STREAMING-AWS4")
-    {
-        return None;
-    }
-    let right = &settings.region;
-    let mut answer = HttpResponse::new(Body::from(format!(
-        "<?xml version=\"1.0\" encoding=\"UTF-8\"?><Error><Code>AuthorizationHeaderMalformed</Code>\
-         <Message>sign for the region {right}</Message><Region>{right}</Region></Error>"
-    )));
-    *answer.status_mut() = StatusCode::BAD_REQUEST;
-    Some(answer)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_region_that_cannot_be_is_corrected() {
-        let told = |region| {
-            let signed = format!(
-                "AWS4-HMAC-SHA256 Credential=a/20260101/{region}/s3/aws4_request, SignedHeaders=host"
-            );
-            let request = Request::get("/")
-                .header(header::AUTHORIZATION, signed)
-                .header("x-amz-content-sha256", "STREAMING-AWS4-HMAC-SHA256-PAYLOAD")
-                .body(())
-                .unwrap();
-            other_region(&request, &Settings::default()).map(|answer| answer.status())
-        };
-        assert_eq!(told("US"), Some(StatusCode::BAD_REQUEST));
-        assert_eq!(told("eu-central-1"), None);
-    }
 
     #[test]
     fn the_bucket_is_in_the_host_or_in_the_path() {

@@ -10,8 +10,8 @@
 //! 3. `signature`: checks what a signature covers, and whether it has expired
 //! 4. `signature_v2`: verifies signatures of version 2 in constant time
 //! 5. `regions`: accepts signatures for regions whose names s3s refuses
-//! 6. `chunks`: handles content in the `aws-chunked` encoding
-//! 7. `aside`: handles content that s3s cannot verify or decode
+//! 6. `chunks`: decodes and verifies content in the `aws-chunked` encoding
+//! 7. `aside`: verifies the body of a request, which is kept away from s3s
 //! 8. `guard`: slows down clients that guess secret keys
 //! 9. `operations`: the table of the supported operations, with their parameters and headers
 //! 10. `admission`: refuses unsupported query parameters and headers

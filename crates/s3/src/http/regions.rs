@@ -6,14 +6,13 @@
 
 use http::request::Parts;
 use http::{HeaderValue, header};
-use minfs_security::hex;
 use percent_encoding::{percent_decode_str, utf8_percent_encode};
-use ring::digest::{SHA256, digest};
 use s3s::{S3Error, S3Result, s3_error};
 
 use crate::handlers::fields::{parameters_of, text_of, url_encoded};
 use crate::http::caller::Caller;
-use crate::presign::{IN_QUERY, signature_of};
+use crate::http::signature::field_in;
+use crate::presign::{IN_QUERY, is_same_signature, signature_of};
 
 const CREDENTIAL: &str = "X-Amz-Credential";
 const SIGNATURE: &str = "X-Amz-Signature";
@@ -30,7 +29,7 @@ pub(crate) struct Claim {
 }
 
 /// Splits `KEY/DATE/REGION/s3/aws4_request`. Returns the key and the region if s3s refuses that region.
-pub(crate) fn unusual_region(credential: &str) -> Option<(&str, &str)> {
+fn unusual_region(credential: &str) -> Option<(&str, &str)> {
     let mut parts = credential.split('/');
     let key = parts.next()?;
     let region = parts.nth(1)?;
@@ -51,9 +50,7 @@ impl Claim {
             parameters_of(&request.uri).find_map(|(found, value)| (found == name).then_some(value))
         };
         let field = |name: &str| match authorization {
-            Some(text) => text
-                .split([' ', ','])
-                .find_map(|it| Some(it.strip_prefix(name)?.strip_prefix('=')?.into())),
+            Some(text) => field_in(text, name).map(Into::into),
             None => parameter(&format!("X-Amz-{name}")),
         };
         let credential = field("Credential")?;
@@ -80,9 +77,7 @@ impl Claim {
     pub(crate) async fn sign_again(mut self, request: &mut Parts, caller: &Caller) -> S3Result<()> {
         let secret = caller.secret_key(&self.key).await?;
         let right = self.sign(request, &canonical_query(request, None), secret.expose());
-        // The time that a comparison of the hashes takes says nothing about the right signature.
-        let hash = |signature: &str| hex(digest(&SHA256, signature.as_bytes()).as_ref());
-        if hash(&right) != hash(&self.signature) {
+        if !is_same_signature(&right, &self.signature) {
             return Err(s3_error!(SignatureDoesNotMatch));
         }
         self.region = "any".to_owned();

@@ -25,7 +25,7 @@ use crate::http::caller::Caller;
 use crate::http::cors::{CrossOrigin, preflight};
 use crate::http::form::is_form;
 use crate::http::gateway::Gateway;
-use crate::http::host::{level_of, other_region};
+use crate::http::host::level_of;
 use crate::http::minio;
 use crate::http::monitoring::{Monitor, PORT, Requests};
 use crate::http::peer::peer_of;
@@ -175,8 +175,6 @@ impl Handler {
         );
         let mut answer = if method == Method::OPTIONS {
             preflight(&request, gateway).await.unwrap_or_else(refused)
-        } else if let Some(corrected) = other_region(&request, &gateway.settings) {
-            corrected
         } else {
             let origin = CrossOrigin::of(&request, gateway);
             let mut answer = service.answer(request, &caller).await.unwrap_or_else(refused);

@@ -15,9 +15,8 @@ use s3s::stream::ByteStream;
 use s3s::{Body, HttpResponse, S3Request, S3Response, S3Result, s3_error};
 
 use crate::handlers::authorizer::not_public;
-use crate::handlers::call::Trailers;
 use crate::handlers::configuration::parse_lifecycle;
-use crate::handlers::content::{Announced, whole_body};
+use crate::handlers::content::{Announced, SHA256, SHA256_OF_NOTHING, whole_body};
 use crate::handlers::encryption::BLOCKED_TYPES;
 use crate::handlers::extensions::MoreElements;
 use crate::handlers::fields::text_of;
@@ -31,7 +30,7 @@ use crate::http::host::{bucket_of, is_virtual_host, level_of};
 use crate::http::operations::{Level, Operation};
 use crate::http::signature::{Signature, check_date};
 use crate::http::signature_v2::{Claim, Verifier};
-use crate::http::{aside, chunks, regions, xml};
+use crate::http::{aside, regions, xml};
 use crate::memory::Reserved;
 use crate::store::clock::now_ms;
 use crate::store::write::MAX_PUT;
@@ -79,16 +78,16 @@ impl Service {
             Signature::of(request.uri(), request.headers())?,
             &self.gateway.settings,
         );
-        let (mut is_aside, mut bucket) = (true, None);
+        let mut bucket = None;
         // Like MinIO, accept the requests of curl before version 8.1, which signs the hash of empty content and does not
         // send it. The content of such a request is unsigned.
-        let lacks_hash = matches!(&signature, Signature::V4Header(signed) if !signed.contains(aside::SHA256))
-            && !request.headers().contains_key(aside::SHA256);
+        let lacks_hash = matches!(&signature, Signature::V4Header(signed) if !signed.contains(SHA256))
+            && !request.headers().contains_key(SHA256);
         match signature {
             _ if lacks_hash => {
                 request
                     .headers_mut()
-                    .insert(aside::SHA256, HeaderValue::from_static(aside::SHA256_OF_NOTHING));
+                    .insert(SHA256, HeaderValue::from_static(SHA256_OF_NOTHING));
             }
             Signature::Missing if !request.headers().contains_key(header::AUTHORIZATION) => {
                 bucket = bucket_of(&request, settings);
@@ -97,13 +96,10 @@ impl Service {
                     .await?;
             }
             Signature::V2Header => check_date(request.headers(), now_ms() / 1000)?,
-            Signature::V4Header(_) if aside::is_streaming(request.headers()) => {
-                request = request.map(|body| chunks::bounded(body, caller, &self.gateway.memory));
-                is_aside = false;
-            }
-            Signature::V4Header(_) => is_aside = aside::has_unknown_length(request.body()),
-            Signature::Missing | Signature::V2Url | Signature::V4Url(_) => (),
+            Signature::Missing | Signature::V2Url | Signature::V4Url(_) | Signature::V4Header(_) => (),
         }
+        let authorization = text_of(request.headers(), "authorization")
+            .filter(|_| matches!(signature, Signature::V4Header(_)));
         if matches!(signature, Signature::V4Header(_) | Signature::V4Url(_)) {
             let (mut parts, body) = request.into_parts();
             if let Some(claim) = regions::Claim::of(&parts) {
@@ -118,13 +114,14 @@ impl Service {
             && level_of(request.uri(), request.headers(), settings) == Level::Bucket;
         let host_bucket =
             bucket_of(&request, settings).filter(|_| is_virtual_host(request.headers(), settings));
-        let aside = Mutex::new(is_aside.then(|| std::mem::take(request.body_mut())));
+        let aside = Mutex::new(std::mem::take(request.body_mut()));
         let verified = Verified {
             service: self.clone(),
             caller: caller.clone(),
             signature,
             bucket,
             aside: Arc::new(aside),
+            authorization,
             lacks_hash,
         };
         let check = async |request: Request<Body>| {
@@ -154,12 +151,14 @@ impl Service {
         &self,
         user: &str,
         operation: &'static Operation,
+        headers: &HeaderMap,
         body: Body,
         announced: Announced,
     ) -> S3Result<(Body, Reserved)> {
         let most = xml::MAX_BYTES;
         let too_long = || s3_error!(MaxMessageLengthExceeded, "an XML body has {most} bytes at most");
-        let length = body.remaining_length().exact().unwrap_or(most);
+        let declared = text_of(headers, "content-length").and_then(|length| length.parse().ok());
+        let length = body.remaining_length().exact().or(declared).unwrap_or(most);
         if length > most {
             return Err(too_long());
         }
@@ -216,8 +215,10 @@ struct Verified {
     signature: Signature,
     /// The bucket that the request addresses. It is set only for an unsigned request.
     bucket: Option<String>,
-    /// The request body, if it was kept away from s3s during the signature check.
-    aside: Arc<Mutex<Option<Body>>>,
+    /// The request body, which is kept away from s3s during the signature check.
+    aside: Arc<Mutex<Body>>,
+    /// The header with a Version 4 signature as the client has sent it. `regions` may replace it in the request.
+    authorization: Option<String>,
     /// Whether the header with the hash of the content was added only for the signature check.
     lacks_hash: bool,
 }
@@ -241,11 +242,10 @@ impl S3Route for Verified {
             return Err(s3_error!(AccessDenied, "the signature is not verified"));
         }
         let S3Request {
-            input: mut body,
             method,
             uri,
             mut headers,
-            trailing_headers,
+            credentials,
             ..
         } = request;
         let Service { gateway, dispatcher } = &self.service;
@@ -256,16 +256,13 @@ impl S3Route for Verified {
             }
             admitted => admitted?,
         };
-        let mut trailers = trailing_headers.map(|headers| -> Trailers {
-            Arc::new(move |name| headers.read(|headers| text_of(headers, name))?)
-        });
         if self.lacks_hash {
-            headers.remove(aside::SHA256);
+            headers.remove(SHA256);
         }
-        let taken = self.aside.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(taken) = taken {
-            (body, trailers) = aside::content_of(taken, &mut headers, &self.caller, &gateway.memory)?;
-        }
+        let body = std::mem::take(&mut *self.aside.lock().unwrap_or_else(PoisonError::into_inner));
+        let secret = credentials.as_ref().map(|it| it.secret_key.expose());
+        let signed = self.authorization.as_deref().zip(secret);
+        let (mut body, trailers) = aside::content_of(body, &mut headers, &self.caller, signed)?;
         let mut extensions = Extensions::new();
         let _of_body;
         if !operation.elements.is_empty() || operation.is_policy() {
@@ -273,7 +270,10 @@ impl S3Route for Verified {
             if operation.name == "CompleteMultipartUpload" {
                 announced = announced.only_md5();
             }
-            (body, _of_body) = self.service.xml_body(&user, operation, body, announced).await?;
+            (body, _of_body) = self
+                .service
+                .xml_body(&user, operation, &headers, body, announced)
+                .await?;
         }
         if operation.name == "PutBucketEncryption" {
             headers.insert(BLOCKED_TYPES, xml::take_blocked_types(&mut body));

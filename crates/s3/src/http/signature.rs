@@ -58,6 +58,13 @@ fn signed_headers_in(authorization: &str) -> Option<&str> {
         .next()
 }
 
+/// Returns the last value for `name` in an `Authorization` header. The signature that s3s verifies ends the header.
+pub(crate) fn field_in<'a>(authorization: &'a str, name: &str) -> Option<&'a str> {
+    authorization
+        .rsplit(|c: char| c == ',' || c.is_ascii_whitespace())
+        .find_map(|field| field.strip_prefix(name)?.strip_prefix('='))
+}
+
 /// Parses the list of signed headers. Duplicates are refused, because s3s would copy a header once for each time that
 /// it is listed.
 fn names_in(list: &str) -> S3Result<HashSet<String>> {

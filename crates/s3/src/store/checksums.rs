@@ -3,8 +3,9 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use crc_fast::CrcAlgorithm;
+use md5::Digest;
+use ring::digest::{Context, SHA256, SHA512};
 use serde::{Deserialize, Serialize};
-use sha2::Digest;
 use xxhash_rust::xxh3::Xxh3;
 use xxhash_rust::xxh64::Xxh64;
 
@@ -17,9 +18,9 @@ const ALL: [Algorithm; 10] = [
     ("CRC32C", || Crc::<4>::boxed(CrcAlgorithm::Crc32Iscsi)),
     ("CRC64NVME", || Crc::<8>::boxed(CrcAlgorithm::Crc64Nvme)),
     ("SHA1", || Box::new(Hash(sha1::Sha1::new()))),
-    ("SHA256", || Box::new(Hash(sha2::Sha256::new()))),
+    ("SHA256", || Box::new(Context::new(&SHA256))),
     ("MD5", || Box::new(Hash(md5::Md5::new()))),
-    ("SHA512", || Box::new(Hash(sha2::Sha512::new()))),
+    ("SHA512", || Box::new(Context::new(&SHA512))),
     ("XXHASH64", || Box::new(Xxh64::new(0))),
     ("XXHASH3", || Box::new(XxHash3::<8>(Xxh3::new()))),
     ("XXHASH128", || Box::new(XxHash3::<16>(Xxh3::new()))),
@@ -62,6 +63,27 @@ impl<D: Digest + Send + Sync> Sum for Hash<D> {
     }
 }
 
+impl Sum for Context {
+    fn add(&mut self, data: &[u8]) {
+        self.update(data);
+    }
+
+    fn end(self: Box<Self>) -> Vec<u8> {
+        self.finish().as_ref().to_vec()
+    }
+}
+
+/// A checksum that is computed and verified elsewhere.
+struct Known(Vec<u8>);
+
+impl Sum for Known {
+    fn add(&mut self, _: &[u8]) {}
+
+    fn end(self: Box<Self>) -> Vec<u8> {
+        self.0
+    }
+}
+
 impl Sum for Xxh64 {
     fn add(&mut self, data: &[u8]) {
         self.update(data);
@@ -101,6 +123,16 @@ impl Summing {
         known.map(|(algorithm, new)| Self {
             algorithm,
             sum: new(),
+        })
+    }
+
+    /// Returns a SHA-256 whose result is `hex`, or `None` if that is no hash. The caller must have the content checked
+    /// against it.
+    pub(crate) fn of_known_sha256(hex: &str) -> Option<Self> {
+        let hash = minfs_security::from_hex(hex).filter(|hash| hash.len() == 32)?;
+        Some(Self {
+            algorithm: "SHA256",
+            sum: Box::new(Known(hash)),
         })
     }
 
@@ -183,6 +215,10 @@ mod tests {
             ("CRC32C", "e3069283"),
             ("CRC64NVME", "ae8b14860a799888"),
             ("SHA1", "f7c3bc1d808e04732adf679965ccc34ca7ae3441"),
+            (
+                "SHA256",
+                "15e2b0d3c33891ebb0f1ef609ec419420c20e320ce94c65fbc8c3312448eb225",
+            ),
             ("MD5", "25f9e794323b453885f5181f1b624d0b"),
             ("XXHASH64", "8cb841db40e6ae83"),
         ] {
