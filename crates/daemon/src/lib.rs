@@ -8,6 +8,7 @@
 //!   detects damage in small files, and [`at_rest`] manages encryption.
 //! - Disks: [`mounts`], [`free_space`] and [`slow_disk`] detect unmounted, full and slow disks. [`copies`] deals with
 //!   copied data directories.
+//! - Memory: [`usable_memory`] says how large caches may be.
 //! - User input: [`values`], [`times`], [`addresses`] and [`yaml`] parse settings and arguments. [`tuning`] defines a
 //!   DataServer's options.
 //! - Monitoring: [`logging`] writes the log and [`record`] the audit log. [`monitoring`] serves [`metrics`] over HTTP,
@@ -35,6 +36,7 @@ pub mod shell;
 pub mod slow_disk;
 pub mod times;
 pub mod tuning;
+pub mod usable_memory;
 pub mod values;
 pub mod yaml;
 

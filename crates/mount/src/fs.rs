@@ -1,7 +1,7 @@
 //! The state of one mount, which all requests share.
 //!
 //! Invariant: none of these mutexes is held across an `await`. To avoid deadlocks, lock them in this order: `files`,
-//! the state of one file, `small_files` or `losses`, and finally `leases` or `inodes`.
+//! the state of one file, `prefetcher` or `losses`, and finally `leases` or `inodes`.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 
 use crate::Options;
 use crate::errno::Result;
-use crate::file::{File, MAX_BUFFERED, OpenFile, SmallFiles, Unlimited};
+use crate::file::{File, MAX_BUFFERED, OpenFile, Prefetcher, Unlimited};
 use crate::inodes::{Address, ChildName, InodeKind, Inodes, ROOT, Tree};
 use crate::leases::Leases;
 use crate::listing::Listing;
@@ -102,7 +102,7 @@ pub(crate) struct Fs {
     pub(crate) read_ahead: Arc<Semaphore>,
     pub(crate) known_bytes: Arc<Semaphore>,
     pub(crate) followers: Semaphore,
-    pub(crate) small_files: Mutex<SmallFiles>,
+    pub(crate) prefetcher: Mutex<Prefetcher>,
     pub(crate) leases: Arc<Leases>,
     pub(crate) notices: Arc<Notices>,
     pub(crate) metrics: Metrics,
@@ -140,10 +140,10 @@ impl Fs {
             listings: Handles::default(),
             links: Mutex::default(),
             write_buffer: Arc::new(Semaphore::new(MAX_BUFFERED)),
-            read_ahead: Arc::new(Semaphore::new(5 * eighth)),
+            read_ahead: Arc::new(Semaphore::new(4 * eighth)),
             known_bytes: Arc::new(Semaphore::new(eighth)),
             followers: Semaphore::new(FOLLOWERS),
-            small_files: Mutex::new(SmallFiles::new(2 * eighth as u64)),
+            prefetcher: Mutex::new(Prefetcher::new(2 * eighth as u64, eighth as u64)),
             leases: Leases::new(most, notices.clone()),
             notices,
             metrics: Metrics::default(),

@@ -15,15 +15,20 @@ use fuser::{FileAttr, FileType};
 use minfs_client::proto::ids::ID_LIMIT;
 use minfs_client::proto::v1::Handle;
 use minfs_client::{Kind, Moment, Node, Target};
+use minfs_daemon::usable_memory::usable_memory;
 
 use crate::exports::Forgotten;
 
 /// The inode number that the kernel uses for the mount's root directory.
 pub(crate) const ROOT: u64 = 1;
 
-/// When the table exceeds this size, the kernel is asked to forget the oldest quarter. On its own, the kernel forgets
-/// inodes only under memory pressure.
+/// When the table has more inodes without cached content than this, the kernel is asked to forget the oldest quarter of
+/// them. On its own, the kernel forgets inodes only under memory pressure.
 const MAX_INODES: usize = 1 << 16;
+
+/// The kernel drops a file's pages with its inode. So the table also keeps one inode with cached content for this many
+/// bytes of memory, and a data set that fits into memory is fetched only once.
+const MEMORY_PER_FILE: u64 = 32 << 10;
 
 /// A name in a directory. `parent` is the kernel's inode number of the directory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -141,6 +146,8 @@ pub(crate) struct Inodes {
     /// [`Self::expect_forget`].
     uncounted: HashMap<u64, u64>,
     clock: u64,
+    /// The number of inodes with cached content that [`Self::surplus`] has last left in the table.
+    with_pages: usize,
 }
 
 impl Inodes {
@@ -246,21 +253,37 @@ impl Inodes {
         Some(address.clone())
     }
 
+    /// Returns the inodes with or without cached content, except for the `kept` newest ones.
+    fn oldest(&self, has_pages: bool, kept: usize) -> Vec<u64> {
+        let of_kind = self
+            .by_number
+            .iter()
+            .filter(|(_, it)| it.pages.is_some() == has_pages);
+        let mut all = Vec::from_iter(of_kind.map(|(number, it)| (it.used, *number)));
+        let count = all.len().saturating_sub(kept);
+        if count < all.len() {
+            all.select_nth_unstable(count);
+        }
+        all[..count].iter().map(|(_, number)| *number).collect()
+    }
+
     /// Returns the oldest inodes, which the kernel should be asked to forget. Directories of the mounted tree are
     /// removed from the table immediately.
     pub(crate) fn surplus(&mut self) -> Vec<(u64, Inode)> {
-        if self.len() <= MAX_INODES {
+        if self.len() <= MAX_INODES + self.with_pages {
             return Vec::new();
         }
-        let mut oldest: Vec<_> = self
+        let most_with_pages = (usable_memory() / MEMORY_PER_FILE) as usize;
+        let mut oldest = self.oldest(false, MAX_INODES / 4 * 3);
+        oldest.extend(self.oldest(true, most_with_pages));
+        self.with_pages = self
             .by_number
-            .iter()
-            .map(|(number, it)| (it.used, *number))
-            .collect();
-        let count = self.len() - MAX_INODES / 4 * 3;
-        oldest.select_nth_unstable(count);
-        let mut surplus = Vec::with_capacity(count);
-        for &(_, number) in &oldest[..count] {
+            .values()
+            .filter(|it| it.pages.is_some())
+            .count()
+            .min(most_with_pages);
+        let mut surplus = Vec::with_capacity(oldest.len());
+        for number in oldest {
             let Some(inode) = self.by_number.get_mut(&number) else {
                 continue;
             };
@@ -299,6 +322,19 @@ mod tests {
         look_up(&mut inodes, 8, "b", Kind::File);
         inodes.forget(7, 1);
         assert_eq!((inodes.len(), inodes.at(&second)), (1, Some(8)));
+    }
+
+    #[test]
+    fn a_walk_evicts_no_cached_content() {
+        let mut inodes = Inodes::default();
+        for number in 0..=MAX_INODES as u64 {
+            look_up(&mut inodes, number, &number.to_string(), Kind::File);
+            inodes.get(number).unwrap().pages = (number < 100).then_some(1);
+        }
+        assert_eq!(
+            inodes.surplus().into_iter().map(|(number, _)| number).min(),
+            Some(100)
+        );
     }
 
     #[test]

@@ -83,7 +83,9 @@ impl Fs {
             InodeKind::Link(_) => return Err(Errno::ENOTDIR),
         };
         let asked = Instant::now();
-        let node = match self.child(&parent, &place.name).await {
+        let child = self.child(&parent, &place.name).await;
+        self.look_ahead(&parent);
+        let node = match child {
             // A user who may read only some subdirectories is denied every other name.
             Err(Errno::ENOENT | Errno::EACCES) if &*place.name == PAST && parent.tree.id == 0 => {
                 return self.lookup_past(&parent, place).await;

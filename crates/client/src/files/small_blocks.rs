@@ -21,12 +21,18 @@ use super::data_servers::{ReadFailure, read_failure, while_moving, wrong_length}
 use super::hash::BlockData;
 use crate::gather::{Gather, Limits};
 
-/// The limits of a batch. Each DataServer has at most one write call and one read call in flight.
+/// The limits of a batch. Each DataServer has at most one write call in flight.
 const LIMITS: Limits = Limits {
     calls: 1,
     questions: MAX_BLOCKS,
     bytes: MAX_BYTES,
     patience: None,
+};
+
+/// Reads do not wait long for the call before them. On a distant link, that would cost each thread a further round trip.
+const READ_LIMITS: Limits = Limits {
+    patience: Some(Duration::from_millis(8)),
+    ..LIMITS
 };
 
 type Written = Result<WriteBlockResponse, Status>;
@@ -48,7 +54,7 @@ impl SmallBlocks {
             link,
             server: BlocksClient::new(channel),
             writes: Arc::new(Gather::new(LIMITS)),
-            reads: Arc::new(Gather::new(LIMITS)),
+            reads: Arc::new(Gather::new(READ_LIMITS)),
         }
     }
 

@@ -10,8 +10,8 @@ use std::ops::Range;
 use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::prefetch::SMALL;
 use super::ranges::within;
-use super::small::SMALL;
 use crate::fs::Fs;
 
 /// The maximum number of cached ranges of one file. Their total size is limited to [`SMALL`] bytes.

@@ -6,7 +6,7 @@
 //! - `write` buffers writes and commits them in order, and `sync` waits for those commits. `privileges` clears setuid
 //!   bits after a write, and `quota` refuses a write under a full quota.
 //! - `edit` truncates, punches holes, and copies by sharing blocks.
-//! - `read` reads with read-ahead, and finds holes. `small` prefetches small files in batches. `known` caches recently
+//! - `read` reads with read-ahead, and finds holes. `prefetch` fetches ahead for many files. `known` caches recently
 //!   written bytes.
 //! - `pages` models the kernel's page cache, and `show` updates that cache after writes by other clients.
 //! - `locks` implements `flock` and `fcntl` locks. `held_locks` records the locks that this mount holds.
@@ -20,13 +20,13 @@ mod held_locks;
 mod known;
 mod locks;
 mod pages;
+mod prefetch;
 mod privileges;
 mod quota;
 mod ranges;
 mod read;
 mod saves;
 mod show;
-mod small;
 mod sync;
 mod write;
 
@@ -45,10 +45,10 @@ use self::known::KnownRanges;
 pub(crate) use self::locks::END;
 use self::locks::Locks;
 use self::pages::{KernelView, Pages};
+pub(crate) use self::prefetch::{Prefetcher, SMALL};
 pub(crate) use self::quota::Unlimited;
 use self::read::{ReadAhead, View};
 pub(crate) use self::show::RefreshReason;
-pub(crate) use self::small::{SMALL, SmallFiles};
 use self::write::Pending;
 pub(crate) use self::write::{Admitted, MAX_BUFFERED, Placement};
 use crate::attributes::{attr_of, now};

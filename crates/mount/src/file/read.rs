@@ -19,6 +19,7 @@ use minfs_client::files::{Opened, Patch, TransferError};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::pages::RETRY;
+use super::prefetch::Prefetched;
 use super::ranges::{Ranges, within};
 use super::{File, OpenFile};
 use crate::errno::{PAUSE, Result, errno, gone, patiently};
@@ -200,14 +201,25 @@ impl File {
         Ok(())
     }
 
-    async fn fetch_if_small(&self, fs: &Fs) -> Result<()> {
+    async fn take_prefetched(&self, fs: &Arc<Fs>) -> Result<()> {
         let address = self.state().address.clone();
-        if let Some((version, data)) = fs.small_file(&address).await {
-            self.refresh(fs, Duration::ZERO).await?;
-            let mut state = self.state();
-            if state.node.version == version {
-                state.known.add(fs, 0, &data);
+        let Some(prefetched) = fs.prefetched(&address).await else {
+            return Ok(());
+        };
+        self.refresh(fs, Duration::ZERO).await?;
+        let _gate = self.gate.read().await;
+        let mut state = self.state();
+        match prefetched {
+            Prefetched::Content(version, data) if version == state.node.version => {
+                state.known.add(fs, 0, &data)
             }
+            Prefetched::Locations(opened) if opened.node().version == state.node.version => {
+                state.view.get_or_insert(View {
+                    opened,
+                    written: Ranges::default(),
+                });
+            }
+            Prefetched::Content(..) | Prefetched::Locations(_) => (),
         }
         Ok(())
     }
@@ -286,12 +298,14 @@ impl File {
         wanted: Range<u64>,
         by: Option<&OpenFile>,
     ) -> Result<Vec<Bytes>> {
-        let mut may_be_small = by.is_some_and(|open| !open.has_written());
+        let mut may_be_prefetched = by.is_some_and(|open| !open.has_written());
         loop {
             match self.plan(&wanted) {
                 ReadStep::Wait => tokio::time::sleep(Duration::from_millis(1)).await,
                 ReadStep::Flush => self.flush(fs).await,
-                ReadStep::Locate if std::mem::take(&mut may_be_small) => self.fetch_if_small(fs).await?,
+                ReadStep::Locate if std::mem::take(&mut may_be_prefetched) => {
+                    self.take_prefetched(fs).await?
+                }
                 ReadStep::Locate => self.locate(fs).await?,
                 ReadStep::Read(range, None, buffered) => return Ok(joined(&range, Vec::new(), buffered)),
                 ReadStep::Read(range, Some(opened), buffered) => {

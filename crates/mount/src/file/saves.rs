@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use minfs_client::files::Patch;
 
-use super::small::SMALL;
+use super::prefetch::SMALL;
 use super::write::bytes_of;
 
 /// A program that keeps its document open pauses at least this long between two saves.

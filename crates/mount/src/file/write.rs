@@ -22,9 +22,9 @@ use minfs_client::proto::blocks::MAX_INLINE_BYTES;
 use minfs_client::proto::v1::{Time, Write, Written};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::prefetch::SMALL;
 use super::ranges::{Dirty, within};
 use super::saves::Saves;
-use super::small::SMALL;
 use super::{File, OpenFile, State};
 use crate::attributes::{local_time, now, set_patched};
 use crate::errno::{Result, errno, gone};
@@ -207,7 +207,7 @@ impl State {
         fs.metrics.queued.inc();
         self.known.clear();
         self.known.add(fs, 0, &data);
-        locked(&fs.small_files).keep(&node, data);
+        locked(&fs.prefetcher).keep(&node, data);
         (self.node, self.as_of, self.view) = (node, Some(Instant::now()), None);
         Some(())
     }

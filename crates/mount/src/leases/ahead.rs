@@ -1,7 +1,8 @@
 //! Prefetches directories for a program that walks a tree, such as `find`. The leases of the directories that it will
 //! probably list next are requested in one batch. Their attributes and first pages of names are also fetched together.
 //!
-//! A single listing does not trigger prefetching, because unneeded leases delay the changes of other clients.
+//! A program walks a tree if it lists one directory after another, or looks up names in them as `git status` does. A single
+//! listing or path does not trigger prefetching, because unneeded leases delay the changes of other clients.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,12 +10,16 @@ use std::time::{Duration, Instant};
 
 use fuser::FileType;
 use futures::future::{BoxFuture, FutureExt, Shared, join_all};
+use minfs_client::proto::v1::LeaseManner;
+use minfs_leases::Mode;
 
-use super::{Leases, PATIENCE, READ, State};
+use super::reads::SHORT_PAGE;
+use super::{Leases, PATIENCE, READ, State, Way};
 use crate::fs::Fs;
 use crate::inodes::{Address, ChildName};
+use crate::listing::PAGE;
 
-/// Two listings count as a tree walk if they occur within this time.
+/// Visits to two directories count as a tree walk if they occur within this time.
 const RECENT: Duration = Duration::from_secs(1);
 
 /// The maximum number of directories that are prefetched concurrently.
@@ -22,8 +27,11 @@ const MOST: usize = 64;
 
 /// The search for directories to prefetch descends into the next `FOLLOWING` siblings, and examines up to `NAMES`
 /// entries of each directory.
-const FOLLOWING: usize = 3;
+const FOLLOWING: usize = 8;
 const NAMES: usize = 256;
+
+/// Lookups count as a tree walk after this many steps to a directory that is no child of the previous one.
+const SIDESTEPS: u32 = 2;
 
 #[derive(Default)]
 pub(super) struct Ahead {
@@ -31,6 +39,10 @@ pub(super) struct Ahead {
     fetches: HashMap<u64, Shared<BoxFuture<'static, ()>>>,
     /// The last directory that a program has listed, and when.
     listed: Option<(u64, Instant)>,
+    /// The directory in which a program has last looked up its first name, and when.
+    entered: Option<(u64, Instant)>,
+    /// How many directories in a row were entered from somewhere other than their parent.
+    sidesteps: u32,
 }
 
 impl State {
@@ -40,15 +52,35 @@ impl State {
         entries.filter_map(|(_, it)| (it.kind == FileType::Directory).then_some(it.number))
     }
 
-    /// Records a listing of `directory`, which is the entry `name` in `parent`. Returns the directories to prefetch.
-    fn walks_on(&mut self, directory: u64, parent: u64, name: &str) -> Vec<u64> {
+    /// Records a listing of `directory`, and returns whether the program is walking a tree.
+    fn walks_by_listing(&mut self, directory: u64, parent: u64) -> bool {
         let before = self.ahead.listed.replace((directory, Instant::now()));
         let has_listed_parent = self.cache.peek(parent).is_some_and(|it| it.read.is_some());
-        if !has_listed_parent || !before.is_some_and(|(it, at)| it != directory && at.elapsed() < RECENT) {
-            return Vec::new();
+        has_listed_parent && before.is_some_and(|(it, at)| it != directory && at.elapsed() < RECENT)
+    }
+
+    /// Records a lookup in `directory`, and returns whether the program has just entered it on a walk.
+    fn walks_by_lookup(&mut self, directory: u64, parent: u64) -> bool {
+        let known = self.cache.directory(directory);
+        if known.is_none_or(|it| std::mem::replace(&mut it.is_entered, true) || it.read.is_some()) {
+            return false;
         }
+        let before = self.ahead.entered.replace((directory, Instant::now()));
+        match before.filter(|(_, at)| at.elapsed() < RECENT) {
+            Some((before, _)) if before == parent || before == directory => (),
+            Some(_) => self.ahead.sidesteps = SIDESTEPS.min(self.ahead.sidesteps + 1),
+            None => self.ahead.sidesteps = 0,
+        }
+        self.ahead.sidesteps == SIDESTEPS
+    }
+
+    /// Returns the directories that a walk visits after `directory`, which is the entry `name` in `parent`.
+    fn next_of_walk(&self, directory: u64, parent: u64, name: &str, way: Way) -> Vec<u64> {
         let following = || self.directories_behind(parent, name);
-        let below = following().take(FOLLOWING);
+        let below = self
+            .directories_behind(directory, "")
+            .chain(following())
+            .take(FOLLOWING);
         let below = below.flat_map(|it| self.directories_behind(it, ""));
         let next = self
             .directories_behind(directory, "")
@@ -57,7 +89,7 @@ impl State {
         let is_new = |it: &u64| {
             let known = self.cache.peek(*it);
             !self.ahead.fetches.contains_key(it)
-                && !self.is_declined(*it, READ)
+                && !self.is_declined(*it, way)
                 && known.is_none_or(|it| !it.is_complete && it.listed.is_empty())
         };
         let room = if self.cache.is_crowded() {
@@ -83,21 +115,45 @@ impl Fs {
     /// Starts prefetching if the program is walking a tree. Called when a program begins to list `directory`, whose
     /// parent and name are `place`.
     pub(crate) fn list_ahead(self: &Arc<Self>, directory: &Address, place: &ChildName) {
-        if !directory.is_present() || self.leases.most.is_none() {
-            return;
+        if directory.is_present()
+            && self
+                .leases
+                .state()
+                .walks_by_listing(directory.inode, self.inode_of(place.parent))
+        {
+            self.walk_ahead(directory, place, READ, PAGE);
         }
+    }
+
+    /// Starts prefetching if the program is walking a tree. Called after a lookup in `directory`.
+    pub(crate) fn look_ahead(self: &Arc<Self>, directory: &Address) {
+        let Some(place) = self.inodes().last_place(directory.inode) else {
+            return;
+        };
+        if directory.is_present()
+            && self
+                .leases
+                .state()
+                .walks_by_lookup(directory.inode, self.inode_of(place.parent))
+        {
+            // Lookups are a weak sign of a walk, so they recall no lease of another mount.
+            self.walk_ahead(directory, &place, (Mode::Read, LeaseManner::IfFree), SHORT_PAGE);
+        }
+    }
+
+    fn walk_ahead(self: &Arc<Self>, directory: &Address, place: &ChildName, way: Way, names: usize) {
         let mut state = self.leases.state();
         let mut fetches = Vec::new();
-        for next in state.walks_on(directory.inode, self.inode_of(place.parent), &place.name) {
+        for next in state.next_of_walk(directory.inode, self.inode_of(place.parent), &place.name, way) {
             let (fs, address) = (self.clone(), Address::of_directory(directory.tree, next));
             let fetch = async move {
                 // Request the lease only once. A speculative prefetch must not repeatedly disturb a client that is
                 // working in that directory.
-                if let Some(answered) = fs.leases.ask(next, READ) {
+                if let Some(answered) = fs.leases.ask(next, way) {
                     answered.await;
                 }
                 if fs.leases.state().is_valid(next) {
-                    let _ = tokio::join!(fs.fetch(&address), fs.fetch_page(&address, ""));
+                    let _ = tokio::join!(fs.fetch(&address), fs.fetch_page(&address, "", names));
                 }
                 fs.leases.state().ahead.fetches.remove(&next);
             };

@@ -41,6 +41,8 @@ pub(super) struct Directory {
     pub listed: String,
     pub is_complete: bool,
     pub misses: u32,
+    /// Whether a program has looked up a name in this directory.
+    pub is_entered: bool,
     /// When a program last listed this directory.
     pub read: Option<Instant>,
     pub writing: Writing,

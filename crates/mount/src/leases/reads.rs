@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use fuser::{Errno, FileType};
+use futures::future::OptionFuture;
 use minfs_client::proto::v1::LeaseManner;
 use minfs_client::{Client, Kind, Node};
 use minfs_leases::Mode;
@@ -18,6 +19,9 @@ use crate::listing::{PAGE, ReaddirEntry};
 
 /// One in this many lookup misses in a directory fetches a whole page of names, starting with the third miss.
 const MISSES_PER_PAGE: u32 = 32;
+
+/// The number of names that are fetched of a directory in which a program only looks names up.
+pub(super) const SHORT_PAGE: usize = 128;
 
 impl State {
     pub(super) fn node(&self, inode: u64) -> Option<&Node> {
@@ -144,6 +148,14 @@ impl Leases {
         (known.misses == 3).then(|| known.listed.clone())
     }
 
+    /// Returns whether `directory` is leased, and has had neither a listing nor a lookup miss since.
+    fn is_unread(&self, directory: u64) -> bool {
+        self.state()
+            .cache
+            .peek(directory)
+            .is_some_and(|it| it.misses == 0 && !it.is_complete && it.listed.is_empty())
+    }
+
     fn page(&self, directory: u64, after: &str) -> Option<(Vec<ReaddirEntry>, String)> {
         let mut state = self.state();
         state.is_valid(directory).then_some(())?;
@@ -226,13 +238,20 @@ impl Fs {
             return found;
         }
         self.leases.take(parent.inode, Mode::Read).await;
+        // A prefetch may have brought the name meanwhile.
+        if let Some(found) = self.cached_child(parent, name).await {
+            return found;
+        }
+        let is_unread = self.leases.is_unread(parent.inode);
         if let Some(after) = self.leases.miss(parent.inode, name)
             && self.page(parent, &after).await.is_ok()
             && let Some(found) = self.cached_child(parent, name).await
         {
             return found;
         }
-        let mut node = self.fetch_child(parent, name).await?;
+        let first_names =
+            OptionFuture::from(is_unread.then(|| Box::pin(self.fetch_page(parent, "", SHORT_PAGE))));
+        let mut node = tokio::join!(self.fetch_child(parent, name), first_names).0?;
         // The response may miss changes that are queued inside the subdirectory. Prefer the attributes cached under the
         // subdirectory's own lease.
         if node.kind() == Kind::Directory {
@@ -282,14 +301,15 @@ impl Fs {
             }
             self.leases.take(directory.inode, Mode::Read).await;
         }
-        self.fetch_page(directory, after).await
+        self.fetch_page(directory, after, PAGE).await
     }
 
-    /// Fetches one page of a listing from the servers, and caches it if possible.
+    /// Fetches up to `limit` entries of a listing from the servers, and caches them if possible.
     pub(super) async fn fetch_page(
         &self,
         directory: &Address,
         after: &str,
+        limit: usize,
     ) -> Result<(Vec<ReaddirEntry>, String)> {
         let (client, asked) = (
             self.client(directory.tree.moment),
@@ -298,13 +318,13 @@ impl Fs {
         patiently(|| async {
             let mut pages = client
                 .pages(directory.target.clone(), "")?
-                .after(after, PAGE as u32);
+                .after(after, limit as u32);
             let (mut entries, mut last) = (Vec::new(), after.to_owned());
             loop {
                 let page = pages.next().await?;
                 let nodes = page.as_deref().unwrap_or_default();
                 if directory.is_present() {
-                    let is_last = page.is_none() && entries.len() < PAGE;
+                    let is_last = page.is_none() && entries.len() < limit;
                     self.leases
                         .state()
                         .cache
