@@ -16,7 +16,7 @@ use super::support::blocks::content;
 use super::support::cluster::Port;
 use super::support::minfs::done;
 use super::support::process::{processor_time, program};
-use super::support::s3_gateway::{KEY, client};
+use super::support::s3_gateway::{KEY, builder, client};
 use super::support::wait::until;
 use super::table::{self, Rounds, turns};
 
@@ -24,15 +24,15 @@ const ROUNDS: usize = 5;
 const OBJECT: usize = 256 << 20;
 const RANGE: usize = 4 << 10;
 /// The name of a case, the size of its objects, the puts in a round, and the clients.
-type Case = (&'static str, usize, usize, usize);
-const CASES: [Case; 5] = [
+type Case<'a> = (&'a str, usize, usize, usize);
+const CASES: [Case<'_>; 5] = [
     ("4 KiB, 1 client", 4 << 10, 400, 1),
     ("4 KiB, 32 clients", 4 << 10, 2000, 32),
     ("128 KiB, 32 clients", 128 << 10, 800, 32),
     ("1 MiB, 8 clients", 1 << 20, 200, 8),
     ("32 MiB, 2 clients", 32 << 20, 8, 2),
 ];
-const CODED: [Case; 2] = [
+const CODED: [Case<'_>; 2] = [
     ("4+2, 1 MiB, 8 clients", 1 << 20, 200, 8),
     ("4+2, 32 MiB, 2 clients", 32 << 20, 8, 2),
 ];
@@ -172,7 +172,7 @@ pub async fn measure(minio: &str, count: usize) {
 }
 
 /// Measures both servers with six directories and the scheme 4+2.
-async fn measure_coded(minio: &str, cases: impl Iterator<Item = Case>) {
+async fn measure_coded(minio: &str, cases: impl Iterator<Item = Case<'static>>) {
     let dir = tempfile::tempdir().unwrap();
     let disks = |name: &str| Vec::from_iter((1..=6).map(|n| dir.path().join(format!("{name}{n}"))));
     let (minfs, minio) = (
@@ -187,8 +187,16 @@ async fn measure_coded(minio: &str, cases: impl Iterator<Item = Case>) {
         &["erasure", "4+2", "--yes"],
     );
     table::begin_with("objects", ["MinFS", "MinIO"], COST);
-    for case in cases {
+    let unsigned = [&minfs, &minio].map(|server| Bucket {
+        store: builder(&server.endpoint, "bench")
+            .with_unsigned_payload(true)
+            .build()
+            .unwrap(),
+        server,
+    });
+    for case @ (name, size, count, at_once) in cases {
         objects(&buckets, case).await;
+        objects(&unsigned, (&format!("{name}, unsigned"), size, count, at_once)).await;
     }
 }
 
@@ -214,13 +222,19 @@ fn policy() -> String {
 }
 
 /// Puts and gets objects.
-async fn objects(buckets: &[Bucket<'_>; 2], (case, size, count, at_once): Case) {
+async fn objects(buckets: &[Bucket<'_>; 2], (case, size, count, at_once): Case<'_>) {
     let payload = PutPayload::from_bytes(content(1, size).into());
     let (mut puts, mut gets) = (Rounds::default(), Rounds::default());
     for round in 0..ROUNDS {
         for index in turns(round) {
             let (store, used) = (&buckets[index].store, || buckets[index].used());
-            let path = |n: usize| Path::from(format!("{size}-{at_once}/{round}/{}", n % count));
+            let path = |n: usize| {
+                Path::from(format!(
+                    "{}/{round}/{}",
+                    case.replace([' ', ',', '+'], ""),
+                    n % count
+                ))
+            };
             let put = async |n| drop(store.put(&path(n), payload.clone()).await.unwrap());
             puts[index].push(table::round(count, at_once, used, put).await);
             let get = async |n| {

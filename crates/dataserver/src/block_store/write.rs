@@ -29,13 +29,20 @@ const SPACE_CHECK_INTERVAL: u64 = 16 << 20;
 /// A flush that takes longer than this is logged, because the client has to wait for it.
 const SLOW_FLUSH: Duration = Duration::from_secs(1);
 
+/// An upper limit for the trailer of a shard, in bytes.
+const TRAILER: u64 = 256;
+
+/// A shard of up to this many bytes stays in memory until it is complete, so that writing and flushing it wakes a thread only
+/// once. These are the shards of a default block at 4+2.
+const HELD_SHARD: u64 = (1 << 20) + TRAILER;
+
 /// A writer for one block. Dropping it removes the partial block.
 #[derive(Debug)]
 pub struct BlockWriter {
     store: Arc<Inner>,
     block: BlockId,
     length: u64,
-    /// The data received so far, as long as the block is small enough for a pack.
+    /// The data received so far, until the temporary file is created.
     small: Vec<Bytes>,
     /// The temporary file, once the block has become too large for a pack.
     file: Option<TemporaryFile>,
@@ -60,7 +67,7 @@ impl TemporaryFile {
                 .try_for_each(|piece| direct.append(&self.file, piece.clone())),
             // Split large writes. For one large write, the kernel would allocate large folios (groups of pages), which
             // is slow.
-            None if pieces.iter().any(|piece| piece.len() > Buffer::SIZE) => {
+            None if pieces.iter().any(|piece| piece.len() >= Buffer::SIZE) => {
                 let mut parts = pieces.iter().flat_map(|piece| piece.chunks(Buffer::SIZE));
                 parts.try_for_each(|part| self.file.write_all(part))
             }
@@ -119,8 +126,14 @@ impl BlockWriter {
         self.length
     }
 
-    /// Appends `pieces` to the block, and returns the writer. The data stays in memory while the block is small enough
-    /// for a pack, and is otherwise written on a blocking thread.
+    /// The trailer of a shard does not count, so that a file of 1 MiB at 4+2 creates no six files.
+    fn fits_into_pack(&self) -> bool {
+        let trailer = if self.block.shard().is_some() { TRAILER } else { 0 };
+        self.length < self.store.packed_below.saturating_add(trailer)
+    }
+
+    /// Appends `pieces` to the block, and returns the writer. The data stays in memory while the block is small,
+    /// and is otherwise written on a blocking thread.
     ///
     /// # Errors
     /// Fails with [`io::ErrorKind::FileTooLarge`] if the block exceeds [`MAX_BLOCK`], with
@@ -135,7 +148,7 @@ impl BlockWriter {
             ));
         }
         self.length = length;
-        if length < self.store.packed_below {
+        if self.fits_into_pack() || self.block.shard().is_some() && length <= HELD_SHARD {
             self.small.extend(pieces);
             return Ok(self);
         }
@@ -180,7 +193,7 @@ impl BlockWriter {
         assert_eq!(checksums.length(), self.length, "the checksums cover the block");
         let begun = Instant::now();
         let (store, block) = (self.store.clone(), self.block);
-        if self.length() < store.packed_below {
+        if self.fits_into_pack() {
             let content = SmallBlockData::new(std::mem::take(&mut self.small), checksums);
             store.put(vec![(block, content)]).await?;
         } else {
