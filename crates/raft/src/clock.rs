@@ -9,7 +9,7 @@
 //! not counted.
 
 use std::collections::BTreeMap;
-use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{LazyLock, PoisonError, RwLock, RwLockWriteGuard};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use minfs_daemon::logging::LogThrottle;
@@ -22,7 +22,7 @@ use super::types::NodeId;
 /// A reading that is older than this is ignored, because its node may have left the cluster.
 const MAX_AGE: Duration = Duration::from_secs(60);
 
-static CLOCKS: LazyLock<Mutex<Clocks>> = LazyLock::new(Mutex::default);
+static CLOCKS: LazyLock<RwLock<Clocks>> = LazyLock::new(RwLock::default);
 static LOG: LogThrottle = LogThrottle::new();
 
 /// What a clock showed, in Unix milliseconds, and when.
@@ -79,14 +79,15 @@ impl Clocks {
     }
 }
 
-fn clocks() -> MutexGuard<'static, Clocks> {
+fn clocks() -> RwLockWriteGuard<'static, Clocks> {
     // No code panics while it holds this lock, so poisoning can be ignored.
-    CLOCKS.lock().unwrap_or_else(PoisonError::into_inner)
+    CLOCKS.write().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The cluster's time, in Unix milliseconds.
 pub fn unix_ms() -> i64 {
-    clocks().time(Reading::own())
+    let own = Reading::own();
+    CLOCKS.read().unwrap_or_else(PoisonError::into_inner).time(own)
 }
 
 /// Tells the clock that `unix_ms` is in the past. A starting server passes the time of the last change in its state.

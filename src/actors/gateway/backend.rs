@@ -9,7 +9,6 @@ use minfs_daemon::logging::LogThrottle;
 use minfs_raft::types::Node;
 use minfs_security::{Guesses, Secrets};
 use minfs_state::domain::command::{Op, Outcome, Refusal};
-use minfs_state::domain::tables::ReadTables;
 use minfs_state::storage::StateReader;
 use tokio::sync::watch;
 use tokio::time::timeout_at;
@@ -43,7 +42,7 @@ pub(super) struct Backend {
     pub neighbours: GatewayNeighbours,
     pub leadership: Leadership,
     pub scanner: Scanner,
-    recaller: Recaller,
+    pub recaller: Recaller,
     memory: FairBudget,
     /// When this node started to serve.
     pub started: Instant,
@@ -147,8 +146,7 @@ impl Backend {
     /// Adds the cluster's clock corrections to the response's metadata. After a leader's clock was ahead, the client
     /// needs them to convert stamps to real times. Most clusters have no corrections.
     fn with_corrections<T>(&self, mut response: Response<T>) -> Response<T> {
-        let corrections = self.scanner.state.read(|view| Ok(view.counters()?.corrections));
-        for correction in corrections.unwrap_or_default().all() {
+        for correction in &self.scanner.state.corrections().unwrap_or_default() {
             let value = MetadataValue::from_bytes(&prost::Message::encode_to_vec(correction));
             response
                 .metadata_mut()

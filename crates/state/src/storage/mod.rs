@@ -19,6 +19,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
 use minfs_proto::raft as pb;
@@ -90,6 +91,8 @@ pub struct Storage {
     changes: watch::Sender<RecentChanges>,
     changed_blocks: watch::Sender<RecordChanges>,
     recalls: Arc<Recalls>,
+    /// Cleared while the state is known to have no clock corrections.
+    may_have_corrections: Arc<AtomicBool>,
     costs: costs::ApplyCosts,
     snapshots: snapshot::SnapshotStore,
 }
@@ -171,6 +174,7 @@ impl Storage {
             changes: watch::Sender::new(RecentChanges::since(last_stamp)),
             changed_blocks: watch::Sender::default(),
             recalls: Arc::default(),
+            may_have_corrections: Arc::new(true.into()),
             costs: costs::ApplyCosts::default(),
             snapshots,
         };
@@ -189,6 +193,7 @@ impl Storage {
             changes: self.changes.subscribe(),
             changed_blocks: self.changed_blocks.subscribe(),
             recalls: self.recalls.clone(),
+            may_have_corrections: self.may_have_corrections.clone(),
         }
     }
 
@@ -235,6 +240,8 @@ impl Storage {
         let changes = txn.take_changes();
         let (format, recalled) = (txn.format(), std::mem::take(&mut txn.recalled));
         let blocks = std::mem::take(&mut txn.changed_blocks);
+        self.may_have_corrections
+            .store(!txn.counters()?.corrections.all().is_empty(), Ordering::SeqCst);
         txn.commit()?;
         // Notify others only after the commit, so that a task that wakes up and reads the state sees the changes.
         if !blocks.is_empty() {
@@ -318,6 +325,7 @@ impl Storage {
         self.dir.switch_to(prepared.number, view.progress()?.format)?;
         let last_stamp = view.counters()?.last_stamp;
         drop(view);
+        self.may_have_corrections.store(true, Ordering::SeqCst);
         let old = self.current.swap(Arc::new(prepared.generation));
         old.remove_when_unused();
         // A snapshot does not say which names differ from the old state, so start a new, empty list of recent changes.
@@ -387,6 +395,7 @@ pub struct StateReader {
     changes: watch::Receiver<RecentChanges>,
     changed_blocks: watch::Receiver<RecordChanges>,
     recalls: Arc<Recalls>,
+    may_have_corrections: Arc<AtomicBool>,
 }
 
 impl StateReader {
@@ -402,6 +411,17 @@ impl StateReader {
         let generation = self.current.load_full();
         let view = generation.view()?;
         read(&view)
+    }
+
+    /// Returns the clock corrections. Each answer needs them and most clusters have none, so that case reads no record.
+    ///
+    /// # Errors
+    /// The state cannot be read.
+    pub fn corrections(&self) -> Result<Vec<minfs_proto::v1::ClockCorrection>, StorageError> {
+        if !self.may_have_corrections.load(Ordering::SeqCst) {
+            return Ok(Vec::new());
+        }
+        self.read(|view| Ok(view.counters()?.corrections.all().to_vec()))
     }
 
     /// Returns a channel with the recently changed names, which the writer updates after each transaction.

@@ -73,13 +73,17 @@ pub struct MessageLimits {
 #[derive(Clone, Debug)]
 pub struct Limited<S, P> {
     service: S,
-    policy: P,
+    /// Each call clones the service, and a policy can have many parts.
+    policy: Arc<P>,
 }
 
 impl<S, P> Limited<S, P> {
     /// Puts `policy` in front of `service`.
     pub fn new(service: S, policy: P) -> Self {
-        Limited { service, policy }
+        Limited {
+            service,
+            policy: Arc::new(policy),
+        }
     }
 }
 
@@ -91,7 +95,7 @@ impl<S, P> Service<Request<Body>> for Limited<S, P>
 where
     S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
     S::Future: Send + 'static,
-    P: AdmissionPolicy + Clone + Send + 'static,
+    P: AdmissionPolicy + Send + Sync + 'static,
 {
     type Response = Response<Body>;
     type Error = Infallible;
