@@ -81,6 +81,14 @@ pub fn is_sealed(attributes: &[u8]) -> bool {
     attributes.windows(FIELD.len()).any(|part| part == FIELD)
 }
 
+/// Returns whether an [`ATTRIBUTES`] value belongs to an object whose content comes from a multipart upload.
+pub fn is_multipart(attributes: &[u8]) -> bool {
+    const FIELDS: [&[u8]; 2] = [b"\"parts\":[", b"\"has_packed_parts\":true"];
+    FIELDS
+        .iter()
+        .any(|field| attributes.windows(field.len()).any(|part| part == *field))
+}
+
 /// The fields of [`ATTRIBUTES`] that may change while a version is locked, or noncurrent.
 pub const CHANGING_FIELDS: [&str; 2] = ["acl", "tags"];
 

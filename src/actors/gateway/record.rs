@@ -164,6 +164,7 @@ fn event_of(op: &ClientOp, path: impl Fn(&Target) -> String) -> AuditEvent {
         ClientOp::SetRules { target, .. } => ("set_rules", path(target), None),
         ClientOp::SetReplicas { target, .. } => ("set_replicas", path(target), None),
         ClientOp::ForgetChange { target, .. } => ("forget_change", path(target), None),
+        ClientOp::Align { target } => ("align", path(target), None),
         ClientOp::Require { target, .. } => ("require", path(target), None),
         ClientOp::Copy { from, to, .. } => ("copy", path(from), Some(to)),
         ClientOp::Restore { from, to } => ("restore", path(from), Some(to)),

@@ -154,6 +154,7 @@ fn format_of_client_op(op: &ClientOp) -> u32 {
             WITH_VERSIONS
         }
         ClientOp::Compose { parts, .. } if parts.iter().any(is_of_version) => WITH_VERSIONS,
+        ClientOp::Align { .. } => WITH_ALIGNMENT,
         ClientOp::Require { .. } => WITH_REQUIRE,
         ClientOp::Put { .. } => WITH_INLINE_CONTENT,
         ClientOp::SetReplicas { .. } => WITH_SET_REPLICAS,

@@ -316,6 +316,7 @@ pub(super) fn write_to_proto(write: &Write) -> v1::Write {
         amends: write.amends,
         is_same_save: write.is_same_save,
         compacts: write.compacts,
+        aligns: false,
         clears_setuid: write.clears_setuid,
         expected: write.expected.iter().map(expected).collect(),
         plan: write.plan.as_ref().map(plan_to_proto),

@@ -196,6 +196,7 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             target: target(at),
             change: change.0,
         }),
+        ClientOp::Align { target: at } => P::Write(alignment(target(at))),
         ClientOp::MoveInside { target: at } => P::MoveInside(v1::MoveInside { target: target(at) }),
         ClientOp::DeleteObject {
             bucket,
@@ -373,6 +374,17 @@ pub fn operation_from_proto(operation: v1::Operation) -> Result<ClientOp, Decode
             plan: stage.plan.map(plan_from_proto),
             wishes: wishes_from_proto(stage.wishes),
         },
+        P::Write(write) if write.aligns => {
+            let file = write.file.clone().and_then(|file| file.target);
+            if write != alignment(file.clone()) {
+                return Err(invalid(
+                    "a write that aligns has nothing but the path of its file",
+                ));
+            }
+            ClientOp::Align {
+                target: target_from_proto(file)?,
+            }
+        }
         P::Write(write) => ClientOp::Write(Box::new(write_from_proto(write)?)),
         P::Lease(lease) => ClientOp::Mount(MountOp::Lease(super::leases::lease_from_proto(lease)?)),
         P::OpenSession(_) => ClientOp::Mount(MountOp::OpenSession),
@@ -735,4 +747,13 @@ pub(super) fn attributes_from_proto(
         mtime_ms: message.mtime_ms,
         extended,
     })
+}
+
+/// Encodes [`ClientOp::Align`]. A new kind of `Operation` would break programs that match on that enum.
+fn alignment(target: Option<v1::Target>) -> v1::Write {
+    v1::Write {
+        file: Some(v1::Handle { target, inode: 0 }),
+        aligns: true,
+        ..v1::Write::default()
+    }
 }

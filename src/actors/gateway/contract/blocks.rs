@@ -10,17 +10,20 @@ use minfs_daemon::connections::Encoded;
 use minfs_proto::dfs::{
     FinalizeWriteRequest, GetBlockLocationsRequest, GetBlockLocationsResponse, SimpleResponse,
 };
+use minfs_proto::ids::BlockId;
 use minfs_proto::path::CleanPath;
 use minfs_proto::refusals;
 use minfs_proto::v1;
 use minfs_security::tickets::Operation;
 use minfs_state::domain::access::rights::Demand;
-use minfs_state::domain::command::{ClientOp, Outcome, Refusal};
-use minfs_state::domain::state::{BlockRun, EntryKind, Stamp};
+use minfs_state::domain::command::{ClientOp, Outcome, Refusal, Target};
+use minfs_state::domain::formats::WITH_ALIGNMENT;
+use minfs_state::domain::state::{BlockRun, Stamp};
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::domain::tree::walk::{LastLink, find};
 use minfs_state::domain::upkeep::replica_map::ReplicaMap;
 use minfs_state::encoding::{digest_by, operation_from_proto};
+use minfs_state::storage::StorageError;
 use minfs_state::storage::tables::StateView;
 use tokio::time::timeout;
 
@@ -81,7 +84,7 @@ pub(super) async fn locate_or_allocate(
         }
     }
     if !request.staged
-        && let Some(blocks) = existing_blocks(backend, call, path, size).await?
+        && let Some(blocks) = even_blocks(backend, call, &path, size).await?
     {
         return Ok(blocks);
     }
@@ -115,6 +118,45 @@ fn allowed_size(size: i64, max: u64, path: &CleanPath) -> Result<u64, Refusal> {
     let size = u64::try_from(size)
         .map_err(|_| Refusal::invalid_argument(format!("size {size} is negative: {path}")))?;
     check_size(size, max, path).map(|()| size)
+}
+
+/// Works like [`existing_blocks`], but first aligns a multipart object whose blocks differ in size.
+async fn even_blocks(
+    backend: &Backend,
+    call: &Call,
+    path: &CleanPath,
+    size: u64,
+) -> Result<Option<Encoded>, Failure> {
+    let uneven = || Refusal::from(refusals::uneven_blocks(path));
+    loop {
+        // A caller gets this refusal only if it may read the file.
+        match existing_blocks(backend, call, path.clone(), size).await {
+            Err(Failure::Refused(refusal)) if refusal == uneven() => (),
+            answer => return answer,
+        }
+        let target = Target::from(path.clone());
+        if backend.scanner.state.read(|view| stays_uneven(view, &target))? {
+            return Err(uneven().into());
+        }
+        // The server makes this change, because the reader may lack the right to write. The deadline ends the loop.
+        let own = Call::within(call.deadline);
+        backend
+            .recaller
+            .propose(&own, &ClientOp::Align { target }.into())
+            .await?;
+        backend.neighbours.raft_node.await_confirmed(call, true).await?;
+    }
+}
+
+/// Returns whether only a rewrite can make the file readable for old clients.
+fn stays_uneven(view: &StateView<'_>, target: &Target) -> Result<bool, StorageError> {
+    let Ok(Some(entry)) = find(view, Demand::UNCHECKED, target, Stamp::PRESENT, LastLink::Follow)? else {
+        return Ok(false);
+    };
+    let can_align = entry.can_be_aligned()
+        && view.counters()?.format >= WITH_ALIGNMENT
+        && !Locator::new(view).assemblers(BlockId::default())?.is_empty();
+    Ok(entry.is_uneven() && !can_align)
 }
 
 /// Returns the file's existing blocks, or `None` if a request for `size` bytes must allocate new blocks.
@@ -203,7 +245,7 @@ fn blocks_of_size(
         Some(entry) if size == 0 || size == entry.size => entry,
         Some(_) => return Ok(None),
     };
-    if let EntryKind::File { uneven: true, .. } = entry.kind {
+    if entry.is_uneven() {
         return Err(refusals::uneven_blocks(path).into());
     }
     let replication = locator.each_block(&entry, &mut answer, |answer, used, block| {

@@ -126,7 +126,8 @@ async fn locate_now(
             expect_blocks(view, &answer, blocks, most)?;
         }
         let mut located = v1::LocateResponse {
-            needs_rewrite: entry.needs_rewrite(),
+            needs_rewrite: entry.is_uneven()
+                || entry.needs_rewrite() && entry.awaits_rewrite(view.counters()?.format),
             ..v1::LocateResponse::default()
         };
         let mut blocks = Readable::new(view, &office, Abilities { contents, extents });

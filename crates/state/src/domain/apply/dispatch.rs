@@ -7,7 +7,7 @@ use super::{format, replaces_parts};
 use crate::domain::access::users;
 use crate::domain::blocks::{checksums, coding, data_servers, epoch, replicas, replication};
 use crate::domain::command::{Applied, ClientOp, Command, MountOp, Outcome, UpkeepOp};
-use crate::domain::content::{allocations, compose, finalize, inline, write_at};
+use crate::domain::content::{align, allocations, compose, finalize, inline, write_at};
 use crate::domain::history::past::ChangeContext;
 use crate::domain::history::{expiry, forget};
 use crate::domain::mounts::{leases, locks, sessions};
@@ -132,6 +132,7 @@ pub(super) fn perform_client_op<T: Tables>(
         ClientOp::DeleteForever { target, recursive } => {
             namespace::delete_forever(tables, context, target, *recursive)
         }
+        ClientOp::Align { target } => align::align(tables, context, target),
         ClientOp::Require { target, version } => namespace::require(tables, context, target, *version),
         ClientOp::ForgetChange { target, change } => forget::forget_change(tables, context, target, *change),
         ClientOp::MoveInside { target } => keys::move_inside(tables, context, target),

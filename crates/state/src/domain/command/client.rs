@@ -198,6 +198,11 @@ pub enum ClientOp {
         /// The stamp of the version that the entry must have.
         version: Stamp,
     },
+    /// Gives the next blocks of a multipart object one size, so that old clients can read it.
+    Align {
+        /// The file.
+        target: Target,
+    },
     /// Moves the S3 object at a path into a directory of the same name, so that keys below that name can exist, too.
     /// The object keeps its version.
     MoveInside {
@@ -414,6 +419,7 @@ impl ClientOp {
             | ClientOp::DeleteObject { .. }
             | ClientOp::DeleteVersion { .. }
             | ClientOp::Require { .. }
+            | ClientOp::Align { .. }
             | ClientOp::Rename { .. }
             | ClientOp::SetRules { .. }
             | ClientOp::SetReplicas { .. }
@@ -452,6 +458,7 @@ impl ClientOp {
             | ClientOp::SetReplicas { target, .. }
             | ClientOp::ForgetChange { target, .. }
             | ClientOp::Require { target, .. }
+            | ClientOp::Align { target }
             | ClientOp::MoveInside { target }
             | ClientOp::SetRules { target, .. } => target.size_hint(),
             ClientOp::DeleteObject {

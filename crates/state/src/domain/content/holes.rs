@@ -3,7 +3,7 @@
 use minfs_proto::ids::BlockId;
 
 use super::layout::block_size_of;
-use crate::domain::state::{Entry, EntryKind};
+use crate::domain::state::Entry;
 use crate::domain::tables::ReadTables;
 
 /// The maximum number of records that are read for one file, because holes are counted for every `stat` and every entry
@@ -17,7 +17,7 @@ const MAX_READS: usize = 512;
 pub fn holes<T: ReadTables>(tables: &T, file: &Entry) -> Result<u64, T::Error> {
     // Skip a file with uneven block sizes: finding the offsets of its pieces would require reading its block runs, and
     // it will be rewritten soon anyway.
-    if !file.is_patched() || matches!(file.kind, EntryKind::File { uneven: true, .. }) {
+    if !file.is_patched() || file.is_uneven() {
         return Ok(0);
     }
     let block_size = block_size_of(tables, file)?.unwrap_or(0);

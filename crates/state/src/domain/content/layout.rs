@@ -4,8 +4,8 @@
 //! Invariants:
 //!
 //! - The spans cover the file without gaps, from byte 0 to its size.
-//! - Block boundaries never move, and only the last block can grow. So a file with equally sized blocks keeps that
-//!   property.
+//! - Only [`Layout::align`] moves block boundaries, and only the last block can grow. So a file with equally sized
+//!   blocks keeps that property.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -15,7 +15,7 @@ use minfs_proto::ids::BlockId;
 use crate::domain::blocks::extents::extents_of;
 use crate::domain::blocks::pieces::runs_of_file;
 use crate::domain::blocks::placement::blocks_in;
-use crate::domain::state::{Entry, EntryKind, Extent};
+use crate::domain::state::{Entry, Extent};
 use crate::domain::tables::ReadTables;
 
 /// Consecutive blocks of a file. All but the last one are full.
@@ -87,7 +87,7 @@ pub(crate) struct Layout {
 
 /// Returns the block size that `file` uses when it grows, or `None` if the file has no blocks.
 pub(crate) fn block_size_of<T: ReadTables>(tables: &T, file: &Entry) -> Result<Option<u64>, T::Error> {
-    let block = match (file.pieces(), is_uneven(file)) {
+    let block = match (file.pieces(), file.is_uneven()) {
         ([first, ..], false) => first.first,
         ([.., last], true) => BlockId(last.blocks().end - 1),
         ([], _) => return Ok(None),
@@ -95,15 +95,11 @@ pub(crate) fn block_size_of<T: ReadTables>(tables: &T, file: &Entry) -> Result<O
     Ok(tables.run_of(block)?.map(|used| {
         // The run's block size can mislead: a composed file may begin with the short last block of a file that has
         // larger blocks.
-        match is_uneven(file) || used.bytes_of(block) == file.size {
+        match file.is_uneven() || used.bytes_of(block) == file.size {
             true => used.run.block_size,
             false => used.bytes_of(block),
         }
     }))
-}
-
-fn is_uneven(file: &Entry) -> bool {
-    matches!(file.kind, EntryKind::File { uneven: true, .. })
 }
 
 impl Layout {
@@ -122,7 +118,7 @@ impl Layout {
             size += bytes;
             size
         };
-        if is_uneven(file) {
+        if file.is_uneven() {
             for used in runs_of_file(tables, file)? {
                 let first = used.run.first;
                 push(
@@ -231,6 +227,50 @@ impl Layout {
         span.content = SpanKind::Patch(extents);
         self.spans.insert(start, span);
         Ok(had)
+    }
+
+    /// Replaces up to `most` blocks, from the first one that has another size than the file's block size, with patched
+    /// blocks of that size. The last new block may be short.
+    pub(crate) fn align<T: ReadTables>(&mut self, tables: &T, most: usize) -> Result<(), T::Error> {
+        let block_size = self.block_size;
+        let irregular = self.spans.iter().find_map(|(start, span)| {
+            if span.block_size != block_size {
+                return Some(*start);
+            }
+            (!span.is_full()).then(|| start + span.bytes - span.bytes % block_size)
+        });
+        let Some(mut next) = irregular else {
+            return Ok(());
+        };
+        let mut aligned = BTreeMap::<u64, Vec<Extent>>::new();
+        for _ in 0..most {
+            if next == self.size {
+                break;
+            }
+            let mut extents = Vec::new();
+            let old = self.patch(tables, next, |_, _, found| extents = std::mem::take(found))?;
+            self.spans.remove(&old.start);
+            for index in old.start / block_size..old.end.div_ceil(block_size) {
+                tables.count_work(1 + extents.len() as u64 / 16)?;
+                let start = index * block_size;
+                let wanted = start.saturating_sub(old.start)..start + block_size - old.start;
+                let parts = extents.iter().filter_map(|extent| extent.within(wanted.clone()));
+                aligned.entry(start).or_default().extend(parts.map(|part| Extent {
+                    offset: old.start + part.offset - start,
+                    ..part
+                }));
+            }
+            next = old.end;
+        }
+        for (start, extents) in aligned {
+            let span = Span {
+                bytes: block_size.min(next - start),
+                block_size,
+                content: SpanKind::Patch(extents),
+            };
+            self.spans.insert(start, span);
+        }
+        Ok(())
     }
 
     /// Truncates or extends the file to `size`. Added bytes are zeros.

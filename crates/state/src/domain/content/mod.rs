@@ -12,7 +12,9 @@
 //! - `store_layout`: writes the records for a computed layout.
 //! - `fold`: merges the pieces of a file that many small writes have fragmented.
 //! - `write_at`: applies the commands for a write at an offset.
+//! - `align`: gives a multipart object blocks of one size, for old clients.
 
+pub(super) mod align;
 pub mod allocations;
 pub(super) mod compose;
 pub mod finalize;

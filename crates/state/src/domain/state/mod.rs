@@ -7,7 +7,9 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use crate::domain::formats::{WITH_ALIGNMENT, WITH_UNREWRITTEN_SSE_C};
 use minfs_proto::ids::{BlockId, InodeId};
+use minfs_proto::object_keys;
 
 mod blocks;
 mod corrections;
@@ -169,6 +171,34 @@ impl Entry {
             }
             EntryKind::Directory | EntryKind::Symlink { .. } => false,
         }
+    }
+
+    /// Returns whether the leader has the file rewritten in a state of this `format`. S3 objects are exempt, because a
+    /// rewrite would leave a second copy in the history. Old clients cannot decrypt an SSE-C object anyway, and a
+    /// multipart object is aligned when one of them reads it.
+    pub fn awaits_rewrite(&self, format: u32) -> bool {
+        self.needs_rewrite()
+            && !(format >= WITH_UNREWRITTEN_SSE_C && self.is_object(object_keys::is_sealed))
+            && !(format >= WITH_ALIGNMENT && self.is_object(object_keys::is_multipart))
+    }
+
+    /// Returns whether old clients can read the file only after it has been aligned.
+    pub fn can_be_aligned(&self) -> bool {
+        self.is_uneven()
+            && self.is_object(object_keys::is_multipart)
+            && !self.is_object(object_keys::is_sealed)
+    }
+
+    fn is_object(&self, of_kind: fn(&[u8]) -> bool) -> bool {
+        self.attributes
+            .extended
+            .get(object_keys::ATTRIBUTES)
+            .is_some_and(|json| of_kind(json))
+    }
+
+    /// Returns whether the blocks of the file differ in size. A short last block does not count.
+    pub fn is_uneven(&self) -> bool {
+        matches!(self.kind, EntryKind::File { uneven: true, .. })
     }
 
     /// Returns whether the file contains a patched block.

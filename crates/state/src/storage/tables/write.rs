@@ -6,7 +6,6 @@ use std::ops::Range;
 use heed::{Env, RoTxn, WithoutTls};
 use minfs_leases::records::{Key, RECALL};
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
-use minfs_proto::object_keys;
 use minfs_proto::raft as pb;
 
 use super::codec::be_u64;
@@ -17,7 +16,6 @@ use super::{
     last_unreleased, past_key, snapshot_key, unreleased_key, user_key,
 };
 use crate::domain::command::RequestId;
-use crate::domain::formats::WITH_UNREWRITTEN_SSE_C;
 use crate::domain::state::{
     ChecksumPage, Counters, DataServer, Directory, Entry, Extent, Garbage, HIDDEN, Hold, Names, PastEntry,
     Piece, Session, SessionId, Snapshot, Stamp, UsedRun, User, WriteState,
@@ -245,14 +243,10 @@ impl Tables for StateTxn<'_> {
             self.changed.push((parent, name.to_owned()));
         }
         let (key, value) = (entry_key(parent, name), codec::encode_entry(entry));
-        // Do not defragment SSE-C objects, although their parts never fill whole blocks. Old clients could not decrypt
-        // them anyway, and a rewrite would leave a second copy in the history.
-        let is_exempt = || {
-            let attributes = entry.attributes.extended.get(object_keys::ATTRIBUTES);
-            self.counters.format >= WITH_UNREWRITTEN_SSE_C
-                && attributes.is_some_and(|json| object_keys::is_sealed(json))
-        };
-        self.set_rewrite(&key, entry.needs_rewrite() && parent != HIDDEN && !is_exempt())?;
+        self.set_rewrite(
+            &key,
+            entry.awaits_rewrite(self.counters.format) && parent != HIDDEN,
+        )?;
         self.txn.put(self.layout.entries, &key, &value)
     }
 

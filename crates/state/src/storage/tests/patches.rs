@@ -13,6 +13,7 @@ use crate::domain::formats::WITH_MOUNTS;
 use crate::domain::state::{SessionId, Time, WriteState};
 
 mod aging;
+mod aligned;
 mod examples;
 mod golden;
 mod random;

@@ -88,7 +88,7 @@ impl Model {
                 staged,
                 ..
             } => self.allocate(moment, target, *size, plan.as_ref(), *staged),
-            ClientOp::Abandon { .. } => panic!("tested by example"),
+            ClientOp::Align { .. } | ClientOp::Abandon { .. } => panic!("tested by example"),
             ClientOp::Finalize { .. } => self.finalize(moment, op),
             ClientOp::Put { .. } => self.put_content(moment, op),
             ClientOp::Compose { .. } => self.compose(moment, op),
