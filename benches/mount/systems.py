@@ -66,7 +66,7 @@ class Site:
             words = [str(word) for word in command]
             subprocess.run(words, env=os.environ | (environment or {}), stdout=log, stderr=log, check=True)
 
-    def start(self, *command: object, ready: Callable[[], bool]) -> None:
+    def start(self, *command: object, ready: Callable[[], bool]) -> "subprocess.Popen[bytes]":
         with (self.dir / "log").open("ab") as log:
             words = [str(word) for word in command]
             process = subprocess.Popen(words, cwd=self.dir, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
@@ -77,6 +77,7 @@ class Site:
             if process.poll() is not None or time.monotonic() > end:
                 raise RuntimeError(f"{words} does not start:\n{(self.dir / 'log').read_text(errors='replace')[-3000:]}")
             time.sleep(0.05)
+        return process
 
     def until(self, command: str) -> None:
         self.run("timeout", PATIENCE, "sh", "-c", f"until {command}; do sleep 0.3; done")
@@ -88,10 +89,10 @@ class Site:
 
         self.start(*command, ready=answers)
 
-    def mount(self, at: Path, *command: object) -> None:
+    def mount(self, at: Path, *command: object) -> "subprocess.Popen[bytes]":
         at.mkdir()
         self.running.callback(subprocess.run, ["fusermount3", "-uzq", str(at)], check=False)
-        self.start(*command, ready=at.is_mount)
+        return self.start(*command, ready=at.is_mount)
 
     def minfs(self, *arguments: object) -> list[object]:
         return [Path(os.environ["MINFS_BIN_DIR"]) / "minfs", "--server", f"localhost:{self.port}", *arguments]
@@ -113,10 +114,9 @@ def minfs(site: Site, quota: str | None = None) -> None:
         site.mount(at, *site.minfs("mount", "/volume", at))
 
 
-def moosefs(site: Site) -> None:
-    # MooseFS refuses a master in 127.0.0.0/8. The benchmark has a network namespace of its own.
-    host, programs = "192.0.2.1", TOOLS / "moosefs/usr"
-    site.run("ip", "address", "replace", f"{host}/32", "dev", "lo")
+def moosefs_servers(site: Site, host: str, chunk_servers: int) -> list[object]:
+    """Returns the command that mounts them, without the mount point."""
+    programs = TOOLS / "moosefs/usr"
 
     def serve(program: str, name: str, ready: int, **settings: object) -> None:
         common = {"WORKING_USER": "root", "WORKING_GROUP": "root", "NICE_LEVEL": 0, "DISABLE_OOM_KILLER": 0}
@@ -127,13 +127,21 @@ def moosefs(site: Site) -> None:
     shutil.copy(TOOLS / "moosefs/var/lib/mfs/metadata.mfs.empty", master / "metadata.mfs")
     (master / "exports").write_text("* / rw,alldirs,admin,maproot=0:0\n")
     serve("mfsmaster", "master", 9421, DATA_PATH=master, EXPORTS_FILENAME=master / "exports", CHANGELOG_SAVE_MODE=2)
-    for n in range(3):
+    for n in range(chunk_servers):
         state, port = site.directory(f"state-{n}"), site.port + n
         (state / "disks").write_text(f"{site.directory(f'chunks-{n}')}\n")
         own = {"DATA_PATH": state, "HDD_CONF_FILENAME": state / "disks", "CSSERV_LISTEN_PORT": port}
         serve("mfschunkserver", f"chunks-{n}", port, MASTER_HOST=host, HDD_FSYNC_BEFORE_CLOSE=1, **own)
+    return [programs / "bin/mfsmount", "-f", "-H", host, "-o", "mfsnice=0,mfsallowoomkiller"]
+
+
+def moosefs(site: Site) -> None:
+    # MooseFS refuses a master in 127.0.0.0/8. The benchmark has a network namespace of its own.
+    host, programs = "192.0.2.1", TOOLS / "moosefs/usr"
+    site.run("ip", "address", "replace", f"{host}/32", "dev", "lo")
+    mount = moosefs_servers(site, host, 3)
     for at in site.mount_points():
-        site.mount(at, programs / "bin/mfsmount", "-f", "-H", host, "-o", "mfsnice=0,mfsallowoomkiller", at)
+        site.mount(at, *mount, at)
     site.run(programs / "bin/mfssetgoal", 3, at)
     site.until(f"rm -f {at}/first; echo >{at}/first; {programs}/bin/mfsfileinfo {at}/first | grep -q 'copy 3'")
 

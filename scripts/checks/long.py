@@ -177,6 +177,10 @@ def all_parts(full: bool) -> dict[str, Part]:
             Step("unshare --net sh -c 'ip link set lo up && python3 tests/integrations/leaving_minio.py'"),
             tools="s3 network minio seaweedfs", root=True,
         ),
+        "round-trips": Part(
+            "the round trips and bytes of `git status` and of shuffled reads in a distant mount, with the release build",
+            Step("scripts/bench-latency.sh --only 'git status|of 2000'"), tools="fuse network", root=True,
+        ),
         "keycloak": Part(
             "single sign-on with Keycloak and Chromium",
             Step("python3 tests/integrations/keycloak.py"), tools="browser s3 keycloak",

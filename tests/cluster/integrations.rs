@@ -59,6 +59,11 @@ fn imports() {
 }
 
 #[test]
+fn waste() {
+    run(&["test_waste"]);
+}
+
+#[test]
 fn volumes() {
     run(&["test_volumes"]);
 }

@@ -1,6 +1,9 @@
 //! Deployed clients know neither the past nor symbolic links. They write, overwrite, read and delete as before, and see
 //! what a link points to. The clients here do what the SDK does, with real DataServers.
 
+use std::collections::BTreeSet;
+
+use minfs_client::files::{Files, TransferOptions};
 use minfs_dataserver::testing::{metadata, peer, read, write};
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
 use minfs_proto::dfs::{
@@ -10,12 +13,14 @@ use minfs_proto::dfs::{
 use minfs_proto::v1;
 use minfs_proto::v1::file_system_client::FileSystemClient;
 use minfs_proto::v1::operation::Operation as Op;
+use object_store::ObjectStoreExt;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::minfs::{done, got};
+use crate::support::s3_gateway::{self, Gateway};
 use crate::support::wait::until;
 
 const BLOCK: usize = 4 << 20;
@@ -272,6 +277,48 @@ async fn an_old_client_reads_a_joined_file_after_a_data_server_has_written_it_an
         &["append", appended.path().to_str().unwrap(), "/both"],
     );
     assert!(sdk.read("/both").await == [&both[..], b"!"].concat());
+}
+
+#[tokio::test]
+async fn a_multipart_object_is_stored_once_and_an_old_client_reads_it_at_once() {
+    let _turn = shared_turn();
+    let mut cluster = Cluster::formed(Setup::default()).await;
+    let leader = cluster.leader().await;
+    let client = cluster.client(leader).await;
+    let _data = DataServers::started(&cluster, 3).await;
+    let sdk = Sdk(cluster.raw(cluster.others(leader)[0]));
+    sdk.create("/films", FileType::Directory).await.unwrap();
+    let gateway = Gateway::start(&cluster.servers(), &[]);
+    let store = s3_gateway::client(&gateway.endpoint, "films");
+    let key = "film".into();
+    let bytes = content(1, 11 << 20);
+    let mut upload = store.put_multipart(&key).await.unwrap();
+    for part in bytes.chunks(5 << 20) {
+        upload.put_part(part.to_vec().into()).await.unwrap();
+    }
+    upload.complete().await.unwrap();
+    let before = store.head(&key).await.unwrap();
+    let files = Files::new(client, TransferOptions::default());
+    let stored = async || {
+        let mut ids = BTreeSet::new();
+        for block in files.open("/films/film").await.unwrap().blocks() {
+            ids.extend(block.extents.is_empty().then_some(block.id));
+            ids.extend(
+                block
+                    .extents
+                    .iter()
+                    .map(|extent| extent.stored.as_ref().unwrap().id),
+            );
+        }
+        ids
+    };
+    let uploaded = stored().await;
+    assert_eq!(uploaded.len(), 5);
+
+    assert!(sdk.try_to_read("/films/film").await.unwrap() == bytes);
+    assert_eq!(stored().await, uploaded);
+    assert_eq!(store.head(&key).await.unwrap(), before);
+    assert!(store.get(&key).await.unwrap().bytes().await.unwrap() == bytes);
 }
 
 #[tokio::test]

@@ -91,10 +91,10 @@ class Gateway:
         return client(service, self.endpoint, *key, ca=self.security / "ca.pem", **more)
 
 
-def mount(case, site):
+def mount(case, site, *options):
     """A mount of all files, until the end of the test."""
     point = servers.local_tree({})
-    process = servers.start("minfs", *site.options, "mount", point)
+    process = servers.start("minfs", *site.options, "mount", *options, point)
     assert process.stdout.readline()
     case.addCleanup(subprocess.run, ["fusermount3", "-uz", point], check=False)
     return point

@@ -38,7 +38,7 @@ const LOCATED: u64 = 16 << 20;
 const MAX_FILES: usize = 200;
 const MAX_BYTES: u64 = 2 << 20;
 
-/// Prefetching starts when two files are read within this time.
+/// Content is prefetched when two files are read within this time.
 const RECENT: Duration = Duration::from_millis(250);
 
 /// After this time without reads, the next read counts as the start of other work.
@@ -150,8 +150,8 @@ impl Prefetcher {
         }
     }
 
-    /// Records that a program reads `node`, which lies below the directories `path`. Returns whether to prefetch.
-    fn note_read(&mut self, node: &Node, path: Vec<u64>) -> bool {
+    /// Records that a program reads `node`, which lies below the directories `path`. Returns the time since the last read.
+    fn note_read(&mut self, node: &Node, path: Vec<u64>) -> Duration {
         let pause = self
             .read
             .replace(Instant::now())
@@ -179,7 +179,7 @@ impl Prefetcher {
         self.contents
             .earn(if is_hit { size + size / 3 } else { size / 16 });
         self.locations.earn(size / 16);
-        pause < RECENT && (!is_hit || self.middle == Some(node.inode))
+        pause
     }
 }
 
@@ -210,8 +210,10 @@ impl Fs {
         );
         let (content, locations) = {
             let mut prefetcher = locked(&self.prefetcher);
-            if prefetcher.note_read(&node, path) && node.size <= LOCATED {
-                self.prefetch(&mut prefetcher, file, &node);
+            let pause = prefetcher.note_read(&node, path);
+            let runs_out = !prefetcher.contents.has(&node) || prefetcher.middle == Some(node.inode);
+            if pause < IDLE && runs_out && node.size <= LOCATED {
+                self.prefetch(&mut prefetcher, file, &node, pause);
             }
             (
                 prefetcher.contents.fetches.remove(&file.inode),
@@ -247,13 +249,20 @@ impl Fs {
         files
     }
 
-    fn prefetch(self: &Arc<Self>, prefetcher: &mut Prefetcher, file: &Address, wanted: &Node) {
+    fn prefetch(
+        self: &Arc<Self>,
+        prefetcher: &mut Prefetcher,
+        file: &Address,
+        wanted: &Node,
+        pause: Duration,
+    ) {
         let scope = prefetcher
             .scope
             .first()
             .and_then(|top| self.leases.node(&Address::of_directory(file.tree, *top)));
         let fits = scope.is_some_and(|top| top.size <= prefetcher.contents.limit);
-        let wants_content = wanted.size <= SMALL && (fits || prefetcher.contents.credit >= wanted.size);
+        let wants_content =
+            pause < RECENT && wanted.size <= SMALL && (fits || prefetcher.contents.credit >= wanted.size);
         let wants_locations = !prefetcher.contents.has(wanted) && !prefetcher.locations.has(wanted);
         if !wants_content && !wants_locations {
             return;

@@ -148,12 +148,20 @@ impl Leases {
         (known.misses == 3).then(|| known.listed.clone())
     }
 
-    /// Returns whether `directory` is leased, and has had neither a listing nor a lookup miss since.
+    /// Returns whether `directory` is leased, and has had no listing and at most one lookup miss since.
     fn is_unread(&self, directory: u64) -> bool {
         self.state()
             .cache
             .peek(directory)
-            .is_some_and(|it| it.misses == 0 && !it.is_complete && it.listed.is_empty())
+            .is_some_and(|it| it.misses <= 1 && !it.is_complete && it.listed.is_empty())
+    }
+
+    /// Returns whether a program has listed `directory` under its present lease.
+    fn is_listed(&self, directory: u64) -> bool {
+        self.state()
+            .cache
+            .peek(directory)
+            .is_some_and(|it| it.read.is_some())
     }
 
     fn page(&self, directory: u64, after: &str) -> Option<(Vec<ReaddirEntry>, String)> {
@@ -170,6 +178,13 @@ impl Leases {
 impl Fs {
     /// Returns an inode's attributes from the cache or the servers. A directory's subtree totals may be stale.
     pub(crate) async fn stat(&self, address: &Address) -> Result<Node> {
+        let place = self.inodes().last_place(address.inode);
+        self.stat_in(place.map(|place| self.inode_of(place.parent)), address)
+            .await
+    }
+
+    /// Implements `stat` for an entry of the directory `parent`.
+    async fn stat_in(&self, parent: Option<u64>, address: &Address) -> Result<Node> {
         if address.is_present() {
             self.leases.awaits_ahead(address.target.directory).await;
         }
@@ -191,8 +206,20 @@ impl Fs {
             {
                 return Ok(node);
             }
+            // A program that has reached a directory by its name probably looks into it next. `ls -l` reaches it through a
+            // listing instead, and wants only its attributes.
+            if name.is_empty() && parent.is_some_and(|parent| !self.leases.is_listed(parent)) {
+                return self.with_first_names(address, self.fetch(address)).await;
+            }
         }
         self.fetch(address).await
+    }
+
+    /// Awaits `request`. In the same round trip, fetches the first names of `directory` if it has just been leased.
+    async fn with_first_names<T>(&self, directory: &Address, request: impl Future<Output = T>) -> T {
+        let is_unread = self.leases.is_unread(directory.inode);
+        let names = is_unread.then(|| Box::pin(self.fetch_page(directory, "", SHORT_PAGE)));
+        tokio::join!(request, OptionFuture::from(names)).0
     }
 
     /// Returns an inode's attributes for background polling. Unlike `stat`, this never recalls another mount's write
@@ -242,16 +269,15 @@ impl Fs {
         if let Some(found) = self.cached_child(parent, name).await {
             return found;
         }
-        let is_unread = self.leases.is_unread(parent.inode);
         if let Some(after) = self.leases.miss(parent.inode, name)
             && self.page(parent, &after).await.is_ok()
             && let Some(found) = self.cached_child(parent, name).await
         {
             return found;
         }
-        let first_names =
-            OptionFuture::from(is_unread.then(|| Box::pin(self.fetch_page(parent, "", SHORT_PAGE))));
-        let mut node = tokio::join!(self.fetch_child(parent, name), first_names).0?;
+        let mut node = self
+            .with_first_names(parent, self.fetch_child(parent, name))
+            .await?;
         // The response may miss changes that are queued inside the subdirectory. Prefer the attributes cached under the
         // subdirectory's own lease.
         if node.kind() == Kind::Directory {
@@ -270,10 +296,13 @@ impl Fs {
                 Some(entry) => return state.node(entry.number).cloned().map(Ok),
             }
         };
-        self.stat(&Address::of_directory(parent.tree, subdirectory))
-            .await
-            .ok()
-            .map(Ok)
+        self.stat_in(
+            Some(parent.inode),
+            &Address::of_directory(parent.tree, subdirectory),
+        )
+        .await
+        .ok()
+        .map(Ok)
     }
 
     async fn fetch_child(&self, parent: &Address, name: &str) -> Result<Node> {

@@ -1,0 +1,45 @@
+"""Counts the bytes and the calls of usual work. The suite has a network of its own, so loopback carries nothing else."""
+
+import os
+import random
+import unittest
+from pathlib import Path
+
+from sites import Server, metric, mount, servers
+
+
+def moved():
+    return next(int(line.split()[1]) for line in Path("/proc/net/dev").read_text().splitlines() if "lo:" in line)
+
+
+class Mounts(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.site = Server()
+        cls.images = {f"{number:03}": os.urandom(100_000) for number in range(400)}
+        cls.site.minfs("cp", "-r", servers.local_tree(cls.images), "minfs:/images")
+
+    def locations(self):
+        return metric(self.site.monitoring, 'minfs_requests_total{service="minfs.v1.FileSystem",method="Locate')
+
+    def test_shuffled_reads_fetch_little_more_than_they_read_and_share_their_locates(self):
+        top = mount(self, self.site, "--cache-size", "16M") / "images"
+        names = random.Random(1).sample(sorted(os.listdir(top)), 100)
+        located, before = self.locations(), moved()
+        for name in names:
+            self.assertTrue((top / name).read_bytes() == self.images[name])
+        self.assertLess(moved() - before, 1.5 * 100 * 100_000)
+        self.assertIn(self.locations() - located, range(1, 50))
+
+    def test_what_was_prefetched_is_not_read_after_a_change(self):
+        for size in (100_000, 300_000):
+            self.site.minfs("cp", "-r", servers.local_tree({str(number): bytes(size) for number in range(5)}), f"minfs:/{size}")
+            top = mount(self, self.site) / str(size)
+            for name in sorted(os.listdir(top))[:3]:
+                self.assertTrue((top / name).read_bytes() == bytes(size))
+            new = os.urandom(size)
+            self.site.s3.put_object(Bucket=str(size), Key="3", Body=new)
+            with (top / "4").open("r+b") as file:
+                file.write(b"new")
+            self.assertTrue((top / "3").read_bytes() == new)
+            self.assertTrue((top / "4").read_bytes() == b"new" + bytes(size - 3))
