@@ -12,8 +12,10 @@ use minfs_state::domain::command::{Credential, Limit, Subject};
 use minfs_state::domain::state::Right;
 use minfs_state::encoding::grant_from_proto;
 use prost::Message;
-use tonic::codegen::http::{HeaderMap, HeaderName};
+use tonic::codegen::http::HeaderMap;
 use tonic::metadata::MetadataMap;
+
+use super::call::header;
 
 /// The extra rights and restrictions in the headers of one request.
 pub(super) struct ByPolicy {
@@ -30,25 +32,31 @@ impl ByPolicy {
     /// Parses the headers of a request. A malformed grant is ignored, so it gives no rights.
     pub fn of(headers: &HeaderMap, is_from_gateway: bool) -> Self {
         let mut sent = HeaderMap::new();
-        for value in headers.get_all(BY_POLICY).iter().take(MAX_BY_POLICY) {
-            sent.append(BY_POLICY, value.clone());
+        for (name, value) in headers {
+            if [BY_POLICY, BY_KEY, WITHIN].contains(&name.as_str()) {
+                sent.append(name, value.clone());
+            }
         }
-        sent.extend(
-            headers
-                .get(BY_KEY)
-                .map(|root| (HeaderName::from_static(BY_KEY), root.clone())),
-        );
-        sent.extend(
-            headers
-                .get(WITHIN)
-                .map(|grants| (HeaderName::from_static(WITHIN), grants.clone())),
-        );
+        let is_anonymous = header(headers, USER).is_some_and(|user| user == ANONYMOUS);
+        if sent.is_empty() {
+            return ByPolicy {
+                grants: Vec::new(),
+                buckets: None,
+                within: None,
+                is_anonymous,
+                is_from_gateway,
+            };
+        }
         let sent = MetadataMap::from_headers(sent);
         let buckets = sent.get_bin(BY_KEY).and_then(|root| root.to_bytes().ok());
-        let grants = sent.get_all_bin(BY_POLICY).into_iter().filter_map(|value| {
-            let grant = Grant::decode(value.to_bytes().ok()?).ok()?;
-            grant_from_proto(&grant).ok()
-        });
+        let grants = sent
+            .get_all_bin(BY_POLICY)
+            .into_iter()
+            .take(MAX_BY_POLICY)
+            .filter_map(|value| {
+                let grant = Grant::decode(value.to_bytes().ok()?).ok()?;
+                grant_from_proto(&grant).ok()
+            });
         let within = sent.get_bin(WITHIN).map(|value| {
             let user = value.to_bytes().ok().and_then(|bytes| User::decode(bytes).ok());
             let grants = user.into_iter().flat_map(|user| user.grants).take(MAX_GRANTS);
@@ -58,7 +66,7 @@ impl ByPolicy {
             within,
             grants: grants.collect(),
             buckets: buckets.and_then(|root| CleanPath::parse(str::from_utf8(&root).ok()?).ok()),
-            is_anonymous: headers.get(USER).is_some_and(|user| user == ANONYMOUS),
+            is_anonymous,
             is_from_gateway,
         }
     }

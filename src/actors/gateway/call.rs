@@ -16,6 +16,7 @@ use minfs_state::domain::state::SessionId;
 use tonic::Request;
 use tonic::body::Body;
 use tonic::codegen::http;
+use tonic::codegen::http::{HeaderMap, HeaderValue};
 use tonic::metadata::MetadataMap;
 use tonic::transport::server::TcpConnectInfo;
 
@@ -101,6 +102,12 @@ impl Requester {
     }
 }
 
+/// Returns the first value of the header `name`, which must be in lower case. A request has few headers, and lacks most of
+/// those that are asked for. So comparing their names is much cheaper than parsing and hashing `name`.
+pub(super) fn header<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h HeaderValue> {
+    headers.get(headers.keys().find(|found| found.as_str() == name)?)
+}
+
 /// The context of a request: everything except its message. When a `Call` is dropped, it logs the request if it was
 /// slow.
 pub(super) struct Call {
@@ -145,10 +152,16 @@ impl Call {
         };
         // A request that has not passed through the guard gets no rights.
         let requester: Requester = extensions.remove().unwrap_or_else(nobody);
-        let session = || metadata.get(metadata::SESSION)?.to_str().ok()?.parse().ok();
+        let session = || {
+            header(metadata.as_ref(), metadata::SESSION)?
+                .to_str()
+                .ok()?
+                .parse()
+                .ok()
+        };
         let call = Call {
             session: (matches!(requester.rule, Rule::See | Rule::Read)
-                && !metadata.contains_key(metadata::MAY_LAG))
+                && header(metadata.as_ref(), metadata::MAY_LAG).is_none())
             .then(|| SessionId(session().unwrap_or(0))),
             deadline: deadline.unwrap_or_else(|| Deadline::within(timeout)),
             requester,
@@ -206,7 +219,7 @@ impl Call {
     /// # Errors
     /// Fails if the client's key is too long.
     pub fn request_id(&self) -> Result<Option<RequestId>, Refusal> {
-        let id = self.metadata.get(metadata::REQUEST_ID);
+        let id = header(self.metadata.as_ref(), metadata::REQUEST_ID);
         let id = id.map(|id| RequestId::new(id.as_bytes())).transpose()?;
         Ok(id.map(|id| id.of_round(self.round.load(Ordering::Relaxed))))
     }
@@ -256,7 +269,7 @@ impl Call {
         if let Subject::User(credential) = &self.requester.subject {
             return Some(&credential.user);
         }
-        let named = self.metadata.get(metadata::USER)?.to_str().ok()?;
+        let named = header(self.metadata.as_ref(), metadata::USER)?.to_str().ok()?;
         Some(named).filter(|named| !named.is_empty() && named.len() <= MAX_USER_BYTES)
     }
 
@@ -291,7 +304,7 @@ impl Call {
 
     /// Returns the authentication token that the client sent.
     pub fn token(&self) -> Option<&str> {
-        self.metadata.get(metadata::TOKEN)?.to_str().ok()
+        header(self.metadata.as_ref(), metadata::TOKEN)?.to_str().ok()
     }
 
     /// The grants to which a gateway has limited this call.
@@ -321,12 +334,12 @@ impl Call {
 
     /// Whether the client asks for the blocks of a large file page by page.
     pub fn takes_pages(&self) -> bool {
-        self.metadata.contains_key(metadata::PAGED)
+        header(self.metadata.as_ref(), metadata::PAGED).is_some()
     }
 
     /// Whether the client needs a linearizable read, whatever the setting `reads` says.
     pub fn is_linearizable(&self) -> bool {
-        self.metadata.contains_key(metadata::LINEARIZABLE)
+        header(self.metadata.as_ref(), metadata::LINEARIZABLE).is_some()
     }
 
     /// Returns this call with [`Call::session`] set to `session`.
@@ -342,7 +355,7 @@ impl Call {
 
     /// Returns whether another MetaServer forwarded this request.
     pub fn is_forwarded(&self) -> bool {
-        self.metadata.contains_key(metadata::FORWARDED)
+        header(self.metadata.as_ref(), metadata::FORWARDED).is_some()
     }
 
     /// The address of the client, also when another MetaServer forwarded the call.
@@ -350,7 +363,11 @@ impl Call {
         if !self.is_forwarded() {
             return self.connected_from;
         }
-        self.metadata.get(metadata::PEER)?.to_str().ok()?.parse().ok()
+        header(self.metadata.as_ref(), metadata::PEER)?
+            .to_str()
+            .ok()?
+            .parse()
+            .ok()
     }
 }
 

@@ -35,7 +35,7 @@ use tonic::transport::server::TcpConnectInfo;
 
 use super::backend::Backend;
 use super::by_policy::ByPolicy;
-use super::call::{Call, Deadline, Requester};
+use super::call::{Call, Deadline, Requester, header};
 use super::rights::{Rule, rule_of};
 use super::status::Failure;
 use crate::unix_ms;
@@ -242,7 +242,7 @@ pub(super) fn tenant_of(request: &Request<Body>) -> Tenant {
 }
 
 fn text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
-    let text = headers.get(name)?.to_str().ok()?;
+    let text = header(headers, name)?.to_str().ok()?;
     Some(text).filter(|text| !text.is_empty())
 }
 

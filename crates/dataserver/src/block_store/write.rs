@@ -57,6 +57,7 @@ struct TemporaryFile {
     path: PathBuf,
     file: File,
     direct: Option<Direct>,
+    is_renamed: bool,
 }
 
 impl TemporaryFile {
@@ -79,6 +80,9 @@ impl TemporaryFile {
 
 impl Drop for TemporaryFile {
     fn drop(&mut self) {
+        if self.is_renamed {
+            return;
+        }
         match fs::remove_file(&self.path) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => {
                 log::warn!("{}", durable::with_path(&self.path, &e));
@@ -215,7 +219,13 @@ impl BlockWriter {
 
     /// Flushes the file to the disk and moves it to its final path.
     fn publish(mut self, checksums: Checksums) -> io::Result<()> {
-        let Some(TemporaryFile { path, file, direct }) = &mut self.file.take() else {
+        let Some(TemporaryFile {
+            path,
+            file,
+            direct,
+            is_renamed,
+        }) = &mut self.file.take()
+        else {
             return Ok(());
         };
         let footer = Footer {
@@ -230,7 +240,9 @@ impl BlockWriter {
         if !self.stays_cached {
             drop_cache(file);
         }
-        self.store.publish(self.block, path, file)
+        self.store.publish(self.block, path, file)?;
+        *is_renamed = true;
+        Ok(())
     }
 }
 
@@ -243,6 +255,7 @@ impl Inner {
             path,
             file,
             direct: None,
+            is_renamed: false,
         })
     }
 }
