@@ -15,6 +15,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use minfs_proto::checksum::combined;
 use minfs_proto::shards::{Scheme, Trailer};
 use rusty_erasure::{Coder, Matrix};
 
@@ -23,9 +24,6 @@ use crate::files::hash::BlockData;
 /// The number of bytes per shard that are verified again without vector instructions. Verifying every byte would double
 /// a write's CPU time.
 const SAMPLE: usize = 2 << 10;
-
-/// The number of bytes of each shard that are encoded and checked together. They stay in the CPU's cache between the steps.
-const TILE: usize = 48 << 10;
 
 /// A freshly encoded shard of an erasure-coded block.
 pub(in crate::files) struct NewShard {
@@ -71,24 +69,45 @@ fn encode_all_with(
 ) -> Option<Vec<NewShard>> {
     let (size, data) = (block.len() as u64, scheme.data());
     let length = scheme.part_bytes(size) as usize;
-    let mut parts = Vec::new();
+    // For each part, `checksums` gets the CRC-32C without the padding, and `padded` the CRC-32C with the padding.
+    let (mut parts, mut checksums, mut padded, mut whole) = (Vec::new(), Vec::new(), Vec::new(), 0);
     for index in 0..data {
         let start = block.len().min(index * length);
         let own = block.slice(start..start + unpadded(scheme, size, index));
-        let padding = vec![0; length - own.len()];
+        let (checksum, padding) = (crc32c::crc32c(&own), vec![0; length - own.len()]);
+        whole = combined(whole, checksum, own.len() as u64);
+        checksums.push(checksum);
+        padded.push(crc32c::crc32c_append(checksum, &padding));
         parts.push(if padding.is_empty() {
             own
         } else {
             [&own[..], &padding].concat().into()
         });
     }
-    let (parity, mut checksums) = verified_parity(fast, scheme, size, &parts)?;
+    (whole == crc32c).then_some(())?;
+    let rooms = |length| vec![vec![0; length]; scheme.parity()];
+    let mut parity = rooms(length);
+    fast.encode(&slices(&parts, 0..length), &mut mutable(&mut parity))
+        .ok()?;
+    // Checksum the parity before verifying it. If it is corrupted in memory after the verification, the DataServers
+    // then reject it.
+    padded.extend(parity.iter().map(|part| crc32c::crc32c(part)));
     parts.extend(parity.into_iter().map(Bytes::from));
-    let mut padded = checksums.clone();
-    checksums.truncate(data);
-    for (index, checksum) in checksums.iter().enumerate() {
-        padded[index] = crc32c::crc32c_append(*checksum, &vec![0; length - unpadded(scheme, size, index)]);
-    }
+
+    // Verify the parity by decoding. Leave out as many data shards as there are parity shards, so that every parity
+    // byte is used.
+    let (mut known, mut again) = (
+        Vec::from_iter(parts.iter().map(|part| Some(&part[..]))),
+        rooms(length),
+    );
+    known[..scheme.parity()].fill(None);
+    let missing = Vec::from_iter(0..scheme.parity());
+    fast.recover(&known, &missing, &mut mutable(&mut again)).ok()?;
+    again
+        .iter()
+        .zip(&padded)
+        .all(|(part, expected)| crc32c::crc32c(part) == *expected)
+        .then_some(())?;
 
     let start = rand::random_range(0..=length.saturating_sub(SAMPLE));
     let sample = slices(&parts, start..length.min(start + SAMPLE));
@@ -97,75 +116,20 @@ fn encode_all_with(
         .ok()?
         .then_some(())?;
 
-    let trailer = Trailer {
-        scheme,
-        size,
-        checksums,
-    };
-    if trailer.block_crc32c() != crc32c {
-        return None;
-    }
-    let trailer = Bytes::from(trailer.encode());
+    let trailer = Bytes::from(
+        Trailer {
+            scheme,
+            size,
+            checksums,
+        }
+        .encode(),
+    );
     let shard = |(part, checksum)| NewShard {
         part,
         trailer: trailer.clone(),
         crc32c: crc32c::crc32c_append(checksum, &trailer),
     };
     Some(parts.into_iter().zip(padded).map(shard).collect())
-}
-
-/// Computes the parity of the data `parts`, and verifies it. Also returns the CRC-32C of each data part without its padding,
-/// followed by that of each parity part.
-fn verified_parity(
-    fast: &Coder,
-    scheme: Scheme,
-    size: u64,
-    parts: &[Bytes],
-) -> Option<(Vec<Vec<u8>>, Vec<u32>)> {
-    let length = scheme.part_bytes(size) as usize;
-    // Verify the parity by decoding. Leave out as many data shards as there are parity shards, so that every parity
-    // byte is used.
-    let is_known = Vec::from_iter((0..scheme.width()).map(|index| index >= scheme.parity()));
-    let plan = fast
-        .decode_plan(&is_known, &Vec::from_iter(0..scheme.parity()))
-        .ok()?;
-    let mut parity = Vec::from_iter((0..scheme.parity()).map(|_| Vec::with_capacity(length)));
-    let mut again = vec![Vec::new(); scheme.parity()];
-    let mut checksums = vec![0; scheme.width()];
-    for start in (0..length).step_by(TILE) {
-        let end = length.min(start + TILE);
-        let mut tiles = slices(parts, start..end);
-        parity.iter_mut().for_each(|part| part.resize(end, 0));
-        fast.encode(
-            &tiles,
-            &mut Vec::from_iter(parity.iter_mut().map(|part| &mut part[start..])),
-        )
-        .ok()?;
-        tiles.extend(parity.iter().map(|part| &part[start..]));
-        // Checksum the parity before verifying it. If it is corrupted in memory after the verification, the DataServers
-        // then reject it.
-        for (index, tile) in tiles.iter().enumerate() {
-            let own = if index < scheme.data() {
-                unpadded(scheme, size, index)
-            } else {
-                length
-            };
-            checksums[index] =
-                crc32c::crc32c_append(checksums[index], &tile[..own.clamp(start, end) - start]);
-        }
-        let known = Vec::from_iter(
-            tiles
-                .iter()
-                .zip(&is_known)
-                .map(|(tile, is_known)| is_known.then_some(*tile)),
-        );
-        again.iter_mut().for_each(|part| part.resize(end - start, 0));
-        fast.recover_with(&plan, &known, &mut mutable(&mut again)).ok()?;
-        if again != tiles[..scheme.parity()] {
-            return None;
-        }
-    }
-    Some((parity, checksums))
 }
 
 fn slices(parts: &[Bytes], range: Range<usize>) -> Vec<&[u8]> {
@@ -303,14 +267,7 @@ mod tests {
 
     #[test]
     fn any_loss_within_the_parity_is_decoded_and_no_other() {
-        for (scheme, size) in [
-            ("2+1", 1),
-            ("2+2", 999),
-            ("4+2", 3),
-            ("4+2", 4096),
-            ("4+2", 4 * TILE + 1),
-            ("8+3", 1001),
-        ] {
+        for (scheme, size) in [("2+1", 1), ("2+2", 999), ("4+2", 3), ("4+2", 4096), ("8+3", 1001)] {
             let (scheme, block): (Scheme, _) = (scheme.parse().unwrap(), content(size));
             let all = shards(scheme, &block);
             for lost in 0..1_u32 << scheme.width() {
