@@ -28,6 +28,18 @@ class FromMinio(imports.ImportCases, unittest.TestCase):
         super().setUpClass()
         cls.old, cls.url = peers.minio()
 
+    def test_no_grant_on_a_folder_includes_an_object_with_its_name(self):
+        bucket = self.bucket()
+        self.old.put_object(Bucket=bucket, Key="anna", Body=b"private")
+        home = servers.local_tree({"homes": policy(f"Allow ListBucket {bucket}", f"Allow GetObject {bucket}/anna/* {bucket}/bob/*")})
+        peers.alias("old", self.url)
+        done = peers.shell("""set -e; mc admin policy create old homes homes; mc admin user add old anna password
+            mc admin policy attach old homes --user anna; mc admin cluster iam export old""", home)
+        self.assertEqual(done.returncode, 0, done)
+        arguments = imports.command(self.site, self.url, bucket, "--iam", "old-iam-info.zip")
+        self.assertIn(f"would include the object {bucket}/anna", subprocess.run(**arguments, cwd=home).stdout)
+        self.assertEqual(re.findall(r'"/(.*)": read', (home / "minfs-users.yaml").read_text()), [f"{bucket}/bob"])
+
     def test_the_old_version_ids_work(self):
         for has_lock in (False, True):
             bucket = self.bucket(versioning=True, ObjectLockEnabledForBucket=has_lock)

@@ -36,7 +36,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use minfs_client::files::{Files, TransferOptions};
 use minfs_client::proto::imported::Imported;
-use minfs_client::proto::object_keys::is_bucket_name;
+use minfs_client::proto::object_keys::{is_bucket_name, key_of};
 use minfs_client::proto::v1::{Condition, DeleteObject};
 use minfs_client::{Error, Operation, Reason};
 use tokio::sync::Semaphore;
@@ -124,6 +124,29 @@ why: "the source does not list this bucket any more, but MinFS still serves it: 
             }
             Ok(names)
         })
+    }
+
+    /// Removes and reports each of the user's grants on a folder whose name is also the key of an object. MinFS stores that
+    /// object inside the folder, so the grant would include it.
+    pub async fn withhold_namesakes(&self, user: &mut users::User) {
+        for path in Vec::from_iter(user.grants.keys().cloned()) {
+            let place = key_of(&path).unwrap_or_default();
+            let Some((bucket, key)) = place.split_once('/') else {
+                continue;
+            };
+            let why = match self.source.current(bucket, key).await {
+                Ok(None) => continue,
+                Ok(Some(_)) => {
+                    format!("a grant on {place}/ would include the object {place}: rename that object")
+                }
+                Err(error) => format!("a grant on {place}/ could include an object {place}: {error}"),
+            };
+            user.grants.remove(&path);
+            (self.listener)(Event::Failed {
+                what: format!("user {}", user.keys[0].id),
+                why,
+            });
+        }
     }
 
     /// Returns the id of the access key that reads the source.

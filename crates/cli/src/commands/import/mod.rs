@@ -111,8 +111,12 @@ impl Import {
             )));
         }
         if let Some(export) = export {
-            let (users, problems) = export.translate(&buckets, &import.key_id().await.unwrap_or_default());
+            let (mut users, problems) =
+                export.translate(&buckets, &import.key_id().await.unwrap_or_default());
             problems.into_iter().for_each(|(what, why)| tally.fail(what, why));
+            for user in &mut users {
+                import.withhold_namesakes(user).await;
+            }
             let file = UsersFile::new(&self.users_file, &users, &client.users().await?, &root);
             file.write(options, &tally)?;
         }

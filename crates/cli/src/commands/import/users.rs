@@ -115,6 +115,18 @@ impl<'a> UsersFile<'a> {
         if !writers.is_empty() {
             file.notes.push(format!("unlike at MinIO, the right `write` neither deletes single versions nor configures a new bucket. That affects {}", writers.join(", ")));
         }
+        let mut paths = users.iter().flat_map(|user| user.grants.keys());
+        if let Some(folder) = paths.find(|path| path.matches('/').count() > 1) {
+            file.notes.push(format!(
+                "unlike at MinIO, a grant on a folder such as {folder}/ also covers a new object {folder}"
+            ));
+        }
+        if users.iter().any(|user| !user.actions.is_empty()) {
+            file.notes.push(
+                "s3_actions limit only S3. In the console and in a mount, a user has her whole grant"
+                    .to_owned(),
+            );
+        }
         file.find_outdated(&directory, users, present, root);
         file
     }
