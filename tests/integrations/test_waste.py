@@ -20,16 +20,19 @@ class Mounts(unittest.TestCase):
         cls.site.minfs("cp", "-r", servers.local_tree(cls.images), "minfs:/images")
 
     def locations(self):
-        return metric(self.site.monitoring, 'minfs_requests_total{service="minfs.v1.FileSystem",method="Locate')
+        port = int(self.site.options[1].rpartition(":")[2])
+        return metric(f"http://localhost:{port + 3000}", 'minfs_requests_total{service="minfs.v1.FileSystem",method="Locate')
 
-    def test_shuffled_reads_fetch_little_more_than_they_read_and_share_their_locates(self):
-        top = mount(self, self.site, "--cache-size", "16M") / "images"
-        names = random.Random(1).sample(sorted(os.listdir(top)), 100)
-        located, before = self.locations(), moved()
-        for name in names:
-            self.assertTrue((top / name).read_bytes() == self.images[name])
-        self.assertLess(moved() - before, 1.5 * 100 * 100_000)
-        self.assertIn(self.locations() - located, range(1, 50))
+    def test_any_order_fetches_little_more_than_it_reads_and_shares_its_locates(self):
+        draw, names = random.Random(1), sorted(self.images)
+        for cache, wanted in [("16M", draw.sample(names, 100)), ("1G", draw.sample(names, 45)), ("16M", names[::-1])]:
+            top = mount(self, self.site, "--cache-size", cache) / "images"
+            self.assertEqual(sorted(os.listdir(top)), names)
+            located, before = self.locations(), moved()
+            for name in wanted:
+                self.assertTrue((top / name).read_bytes() == self.images[name])
+            self.assertLess(moved() - before, 1.5 * len(wanted) * 100_000)
+            self.assertIn(self.locations() - located, range(1, len(wanted) // 2))
 
     def test_what_was_prefetched_is_not_read_after_a_change(self):
         for size in (100_000, 300_000):

@@ -11,7 +11,8 @@
 //! | another file | 1/16 of its size | 1/16 of its size |
 //!
 //! A reader in order therefore gets ever larger batches, and no reader fetches more than about 1.4 times its bytes.
-//! Content needs no credit while the program stays in a directory tree that fits into the cache.
+//! There is one exception: if a program has read an eighth of a directory tree that fits into the cache, it probably reads
+//! all of it, and content needs no credit.
 //!
 //! Invariant: each entry is tagged with the file's version, which is checked on use.
 
@@ -125,6 +126,8 @@ pub(crate) struct Prefetcher {
     directories: [u64; 2],
     /// The directories that contain all files of the present work, innermost first.
     scope: Vec<u64>,
+    /// The bytes that the present work has read.
+    bytes_read: u64,
     /// The file in the middle of the last batch. Reading it starts the next batch.
     middle: Option<u64>,
 }
@@ -138,6 +141,7 @@ impl Prefetcher {
             read: None,
             directories: [0; 2],
             scope: Vec::new(),
+            bytes_read: 0,
             middle: None,
         }
     }
@@ -161,6 +165,7 @@ impl Prefetcher {
         }
         if pause > IDLE {
             self.scope = path;
+            self.bytes_read = 0;
             self.contents.credit = FIRST_CREDIT;
             self.locations.credit = FIRST_CREDIT;
         } else {
@@ -175,6 +180,7 @@ impl Prefetcher {
         }
         // The program may read only a part of a large file.
         let size = node.size.min(SMALL);
+        self.bytes_read += size;
         let is_hit = self.contents.has(node);
         self.contents
             .earn(if is_hit { size + size / 3 } else { size / 16 });
@@ -236,7 +242,7 @@ impl Fs {
             .map(|it| Some(self.inodes().get(it)?.place.clone()));
         let above = place
             .filter(|it| before.is_some_and(|before| before.parent == it.parent && before.name < it.name));
-        let mut files = self.leases.neighbours(file, above.as_ref(), MAX_FILES);
+        let mut files = self.leases.neighbours(file, above.as_ref(), 2 * MAX_FILES);
         let mut inodes = self.inodes();
         files.retain(|(_, node)| {
             let has_pages = inodes
@@ -246,6 +252,7 @@ impl Fs {
                 && !prefetcher.contents.has(node)
                 && (node.inode == file.inode || !has_pages)
         });
+        files.truncate(MAX_FILES);
         files
     }
 
@@ -260,7 +267,8 @@ impl Fs {
             .scope
             .first()
             .and_then(|top| self.leases.node(&Address::of_directory(file.tree, *top)));
-        let fits = scope.is_some_and(|top| top.size <= prefetcher.contents.limit);
+        let fits =
+            scope.is_some_and(|top| top.size <= prefetcher.contents.limit.min(8 * prefetcher.bytes_read));
         let wants_content =
             pause < RECENT && wanted.size <= SMALL && (fits || prefetcher.contents.credit >= wanted.size);
         let wants_locations = !prefetcher.contents.has(wanted) && !prefetcher.locations.has(wanted);

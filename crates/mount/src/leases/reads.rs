@@ -96,7 +96,7 @@ impl Leases {
     }
 
     /// Returns up to `most` cached files as candidates for prefetching. The order is: `file` and the files after it,
-    /// the files before it, and the files in the directories that follow `above`.
+    /// the files before it from the nearest on, and the files in the directories that follow `above`.
     pub(crate) fn neighbours(
         &self,
         file: &Address,
@@ -114,9 +114,16 @@ impl Leases {
         let names = directories
             .filter_map(|it| Some((it, &state.cache.peek(it)?.names)))
             .flat_map(|(directory, names)| {
+                let from = if directory == file.target.directory {
+                    own.clone()
+                } else {
+                    Arc::default()
+                };
+                // Leave room for the files before, which a program that reads backwards wants.
                 names
-                    .range(own.clone()..)
-                    .chain(names.range(..own.clone()))
+                    .range(from.clone()..)
+                    .take(most / 2)
+                    .chain(names.range(..from).rev())
                     .map(move |it| (directory, it))
             });
         let files = names.take(most).filter_map(|(directory, (name, entry))| {
