@@ -47,6 +47,10 @@ impl CleanPath {
         if raw.contains('\0') {
             return invalid("path contains a NUL");
         }
+        let is_name = |part: &[u8]| !matches!(part, b"" | b"." | b"..") && part.len() <= MAX_NAME_BYTES;
+        if raw.as_bytes()[1..].split(|byte| *byte == b'/').all(is_name) {
+            return Ok(CleanPath(raw.into()));
+        }
         let mut parts: Vec<&str> = Vec::new();
         for part in raw.split('/') {
             match part {

@@ -256,11 +256,11 @@ impl RaftNodeActor {
         let (read, answer) = WaitingRead::new(deadline, forwarded);
         self.reads.push(read);
         self.schedule_send(ctx);
-        let leader = self.leader();
+        let leadership = self.leadership.subscribe();
         Box::pin(async move {
             match tokio::time::timeout_at(deadline.into(), answer).await {
                 Ok(Ok(answer)) => answer,
-                Ok(Err(_)) | Err(_) => Err(ReadError::NoLeader(leader)),
+                Ok(Err(_)) | Err(_) => Err(ReadError::NoLeader(leadership.borrow().leader.clone())),
             }
         })
     }
