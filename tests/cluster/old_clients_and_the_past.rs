@@ -298,7 +298,8 @@ async fn a_multipart_object_is_stored_once_and_an_old_client_reads_it_at_once() 
     }
     upload.complete().await.unwrap();
     let before = store.head(&key).await.unwrap();
-    let files = Files::new(client, TransferOptions::default());
+    let folder = client.stat("/films").await.unwrap();
+    let files = Files::new(client.clone(), TransferOptions::default());
     let stored = async || {
         let mut ids = BTreeSet::new();
         for block in files.open("/films/film").await.unwrap().blocks() {
@@ -317,6 +318,7 @@ async fn a_multipart_object_is_stored_once_and_an_old_client_reads_it_at_once() 
 
     assert!(sdk.try_to_read("/films/film").await.unwrap() == bytes);
     assert_eq!(stored().await, uploaded);
+    assert_eq!(client.stat("/films").await.unwrap().mtime_ms, folder.mtime_ms);
     assert_eq!(store.head(&key).await.unwrap(), before);
     assert!(store.get(&key).await.unwrap().bytes().await.unwrap() == bytes);
 }

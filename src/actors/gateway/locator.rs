@@ -387,6 +387,14 @@ impl<'v, 'e> Locator<'v, 'e> {
             if able.iter().any(|server| server.assembles_wide) {
                 able.retain(|server| server.assembles_wide);
             }
+            // After a start, a DataServer that is away counts as alive for a while, but has sent no block report.
+            let has_reported = |server: &DataServer| {
+                let reported = self.replica_map.and_then(|map| map.server(server.server));
+                reported.is_some_and(|reported| reported.reported_ms.is_some())
+            };
+            if able.iter().any(has_reported) {
+                able.retain(has_reported);
+            }
             self.assemblers = Some(able.iter().map(|server| server.server).collect());
         }
         let all = self.assemblers.as_deref().unwrap_or_default();

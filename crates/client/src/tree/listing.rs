@@ -95,9 +95,18 @@ pub(super) fn has_lost_object(then: &Node, now: &Node) -> bool {
 
 /// Returns whether the metadata prove that two files have the same content. An equal size and time do not.
 pub(super) fn has_same_bytes(then: &Node, now: &Node) -> bool {
+    let stored = |node: &Node| {
+        if node.stored == 0 {
+            node.version
+        } else {
+            node.stored
+        }
+    };
     then.size == now.size
         && (then.size == 0
             || (then.inode, then.version) == (now.inode, now.version)
+            // A rewrite and an alignment change the version and the blocks.
+|| then.crc32c.is_some() && (then.inode, stored(then), then.crc32c) == (now.inode, stored(now), now.crc32c)
             || !then.md5.is_empty() && then.md5 == now.md5
             || then.content_id != 0 && then.content_id == now.content_id)
 }

@@ -181,5 +181,6 @@ pub const WITH_KEY_LABELS: u32 = 17;
 pub const WITH_IMPORTS: u32 = minfs_proto::imported::FORMAT;
 /// The id of an access key can have punctuation marks.
 pub const WITH_PUNCTUATED_KEY_IDS: u32 = 17;
-/// A multipart object is not rewritten. The operation `Align` makes it readable for old clients.
+/// A multipart object is not rewritten. The operation `Align` makes it readable for old clients. Neither
+/// changes the mtime of the directory.
 pub const WITH_ALIGNMENT: u32 = 17;

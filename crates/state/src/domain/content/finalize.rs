@@ -19,7 +19,7 @@ use crate::domain::blocks::placement::blocks_in;
 use crate::domain::blocks::replicas::{discard_open_writes, discard_run};
 use crate::domain::blocks::replication;
 use crate::domain::command::{Applied, AttributeChange, Condition, Outcome, Refusal, Target};
-use crate::domain::formats::{WITH_RIGHTS_ON_THE_WAY, WITH_STABLE_INODES};
+use crate::domain::formats::{WITH_ALIGNMENT, WITH_RIGHTS_ON_THE_WAY, WITH_STABLE_INODES};
 use crate::domain::history::change_versions::{store, what_stays};
 use crate::domain::history::inode_names::unlinked;
 use crate::domain::history::past::{ChangeContext, has_versions, keep_as_it_was, replace, retire_as};
@@ -463,7 +463,13 @@ pub(crate) fn put_version<T: Tables>(
         Successor::New(change, _) => store(tables, context, directory, &name, &mut entry, change)?,
         Successor::Rewritten | Successor::Modified => tables.put_entry(directory, &name, &entry)?,
     }
-    add_totals(tables, directory, growth, Some(context.time))
+    let is_unnoticed = matches!(successor, Successor::Rewritten) && context.format >= WITH_ALIGNMENT;
+    add_totals(
+        tables,
+        directory,
+        growth,
+        Some(context.time).filter(|_| !is_unnoticed),
+    )
 }
 
 /// Moves the old version of a file to the history, and returns the `Origin` for the new version.
