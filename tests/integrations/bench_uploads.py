@@ -45,6 +45,7 @@ def measure(name, is_coded):
     peers.alias("new", site.endpoint)
     own = {"AWS_ACCESS_KEY_ID": site.key[0], "AWS_SECRET_ACCESS_KEY": site.key[1], "AWS_REGION": "us-east-1", "AWS_EC2_METADATA_DISABLED": "true"}
     own |= {"URL": site.endpoint, "RESTIC_PASSWORD": "made-up", "RESTIC_CACHE_DIR": str(FILES / "cache"), "RCLONE_CONFIG": os.devnull}
+    own["PATH"] = peers.MC["PATH"] + os.pathsep + os.environ["PATH"]
     before = written(site.process.pid), taken(site.data, *more), 0
     environment = {key: value for key, value in peers.MC.items() if not key.startswith("AWS_")} | own
     subprocess.run(CLIENTS[name], shell=True, cwd=FILES, env=environment, stdout=subprocess.DEVNULL, check=True)
