@@ -263,6 +263,9 @@ impl Policies<'_> {
         if statement.get("NotResource").is_some() {
             lost.push("a statement with NotResource".to_owned());
         }
+        let prefixes = ["StringLike", "StringEquals"]
+            .map(|operator| self.texts(&statement["Condition"][operator]["s3:prefix"]))
+            .concat();
         for resource in self.texts(&statement["Resource"]) {
             let is_bucket = is_bucket_name(&resource);
             let begin = if is_bucket {
@@ -271,19 +274,24 @@ impl Policies<'_> {
                 fixed(&resource).to_owned()
             };
             let is_lost = |&&(action, name, subject): &&(Action, &str, Subject)| {
-                // Listing a bucket is worth something only where the user may read.
-                let reaches = |place: &str| {
-                    begin.starts_with(place) || subject == Subject::Bucket && place.starts_with(&begin)
+                let is_granted = |wanted: &str| {
+                    rights
+                        .iter()
+                        .any(|(place, right)| wanted.starts_with(place) && *right >= action.right())
                 };
+                let is_granted_for_prefixes = action == Action::ListBucket
+                    && !prefixes.is_empty()
+                    && prefixes
+                        .iter()
+                        .all(|prefix| is_granted(&format!("{begin}{}", fixed(prefix))));
                 let matters = MAIN.contains(&action)
                     || action.right() == Right::Administer
                         && self.texts(&statement["Action"]).contains(&format!("s3:{name}"));
                 matters
                     && !(is_bucket && subject == Subject::Object)
                     && names(statement, name)
-                    && !rights
-                        .iter()
-                        .any(|(place, right)| reaches(place) && *right >= action.right())
+                    && !is_granted(&begin)
+                    && !is_granted_for_prefixes
             };
             let actions = Vec::from_iter(Action::ALL.iter().filter(is_lost).map(|(_, name, _)| *name));
             if !actions.is_empty() {
@@ -329,7 +337,7 @@ mod tests {
 
     #[test]
     fn a_right_needs_all_its_main_actions_and_no_denial() {
-        let cases: [(&[&str], &str, bool); 11] = [
+        let cases: [(&[&str], &str, bool); 13] = [
             (&["Allow * *"], "Write Administer/one Administer/one2", false),
             (&["Allow * one/*"], "Administer/one", false),
             (&["Allow GetObject *"], "", true),
@@ -352,6 +360,12 @@ mod tests {
                 "Write/one/ann",
                 false,
             ),
+            (
+                &["Allow * one/ann/*", "Allow ListBucket one"],
+                "Write/one/ann",
+                true,
+            ),
+            (&["Allow * one/*", "Allow ListBucket *"], "Administer/one", true),
             (&["Allow * one/ann/*", "Allow ListBucket one bob/*"], "", true),
         ];
         for (statements, grants, is_lost) in cases {
