@@ -5,7 +5,7 @@
 
 use std::process::Command;
 
-use crate::support::cluster::shared_turn;
+use crate::standalone;
 use crate::support::mount::MountPoints;
 use crate::support::process::program;
 use crate::support::s3::modules;
@@ -13,7 +13,7 @@ use crate::support::skip::root_or_skip;
 
 #[test]
 fn every_door_agrees_with_the_model() {
-    let _turn = shared_turn();
+    let _turn = standalone::turn();
     if !root_or_skip() {
         return;
     }
