@@ -150,7 +150,12 @@ def signed_chunks(url, chunks, region, trailer):
 
 def test_signed_chunks_are_verified(bucket):
     url, wrong = f"{ENDPOINT}/{bucket}/k", "SignatureDoesNotMatch"
-    for size, region, trailer in [(9, "EU", False), (100_000, "us-east-1", True), (4 * MIB - 3, "us-east-1", False)]:
+    # The gateway throttles an address after ten wrong signatures, and the other tests run meanwhile.
+    for size, region, trailer, source in [
+        (9, "EU", False, "127.0.0.2"),
+        (100_000, "us-east-1", True, "127.0.0.3"),
+        (4 * MIB - 3, "us-east-1", False, "127.0.0.4"),
+    ]:
         put(bucket, "k", body=b"old")
         chunks = [os.urandom(size), b"end"]
         headers, (first, second, last) = signed_chunks(url, chunks, region, trailer)
@@ -162,7 +167,8 @@ def test_signed_chunks_are_verified(bucket):
             (second + last + b"x-amz-checksum-crc32:AAAAAA==\r\n", wrong),
             (second, "IncompleteBody"),
         ]:
-            assert unsigned("PUT", url, headers, first + rest).code == code, rest
+            answer = unsigned("PUT", url, headers, first + rest, source)
+            assert answer.code == code, (rest, answer.code)
         assert content(bucket, "k") == b"old"
         assert unsigned("PUT", url, headers, first + second + last).code is None
         assert content(bucket, "k") == b"".join(chunks)

@@ -27,9 +27,9 @@ V4 = client(signature_version="s3v4")
 PAST, FUTURE = "Sun, 06 Nov 1994 08:49:37 GMT", "Thu, 01 Jan 2060 00:00:00 GMT"
 
 
-def unsigned(method, url, headers=(), body=b""):
+def unsigned(method, url, headers=(), body=b"", source=None):
     """The answer, with `body`, and with the `code` and the `message` of an error."""
-    connection = http.client.HTTPConnection(ENDPOINT.removeprefix("http://"), timeout=60)
+    connection = http.client.HTTPConnection(ENDPOINT.removeprefix("http://"), timeout=60, source_address=source and (source, 0))
     headers = {name: value.encode() for name, value in dict(headers).items()}
     connection.request(method, url.removeprefix(ENDPOINT), body, headers)
     answer = connection.getresponse()
