@@ -42,7 +42,7 @@ pub struct BlockWriter {
     store: Arc<Inner>,
     block: BlockId,
     length: u64,
-    /// The data received so far, until the temporary file is created.
+    /// The received data that is still in memory. It is empty once the temporary file exists.
     small: Vec<Bytes>,
     /// The temporary file, once the block has become too large for a pack.
     file: Option<TemporaryFile>,
@@ -130,7 +130,7 @@ impl BlockWriter {
         self.length
     }
 
-    /// The trailer of a shard does not count, so that a file of 1 MiB at 4+2 creates no six files.
+    /// Returns whether the block goes into a pack. A shard's trailer does not count, so the shards of a 1 MiB file at 4+2 fit.
     fn fits_into_pack(&self) -> bool {
         let trailer = if self.block.shard().is_some() { TRAILER } else { 0 };
         self.length < self.store.packed_below.saturating_add(trailer)

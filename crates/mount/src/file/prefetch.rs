@@ -10,7 +10,8 @@
 //! | a prefetched file | 4/3 of its size | 1/16 of its size |
 //! | another file | 1/16 of its size | 1/16 of its size |
 //!
-//! A reader in order therefore gets ever larger batches, and no reader fetches more than about 1.4 times its bytes.
+//! A reader in order therefore gets ever larger batches, and after the first credit, prefetches add at most 0.4 times
+//! the bytes that were read.
 //! There is one exception: if a program has read an eighth of a directory tree that fits into the cache, it probably reads
 //! all of it, and content needs no credit.
 //!
@@ -32,7 +33,7 @@ use crate::inodes::Address;
 /// The maximum size of a file that counts as small, in bytes.
 pub(crate) const SMALL: u64 = 256 << 10;
 
-/// The largest file whose locations are prefetched, in bytes. A larger file takes much longer than a round trip anyway.
+/// The largest file whose locations are prefetched, in bytes. For a larger file, one saved round trip matters little.
 const LOCATED: u64 = 16 << 20;
 
 /// The maximum number of files and of bytes in one prefetch.
@@ -128,7 +129,7 @@ pub(crate) struct Prefetcher {
     scope: Vec<u64>,
     /// The bytes that the present work has read.
     bytes_read: u64,
-    /// The file in the middle of the last batch. Reading it starts the next batch.
+    /// The inode in the middle of the last prefetched batch. When a program reads that file, the next batch starts.
     middle: Option<u64>,
 }
 
@@ -336,7 +337,7 @@ impl Fs {
     }
 }
 
-/// Reads a whole file, unless its size is not `size` any more. Returns its version and content.
+/// Returns the version and the whole content of a file. Returns `None` if the read fails, or if the size differs from `size`.
 async fn content_of(located: BoxFuture<'static, Option<Arc<Opened>>>, size: u64) -> Option<(u64, Bytes)> {
     let opened = located.await.filter(|it| it.node().size == size)?;
     // Copy the bytes, because a slice could keep the buffer of a whole batched response in memory.

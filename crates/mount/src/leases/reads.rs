@@ -119,7 +119,7 @@ impl Leases {
                 } else {
                     Arc::default()
                 };
-                // Leave room for the files before, which a program that reads backwards wants.
+                // Take only half from the later names, because a program may read in reverse order.
                 names
                     .range(from.clone()..)
                     .take(most / 2)
