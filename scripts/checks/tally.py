@@ -129,7 +129,8 @@ class Tally:
             print(f"SKIPPED {len(names)}, {reason}: {', '.join(names)}")
         # A long log is often cut to its end, so the causes are repeated there.
         for test, output in self.outputs.items():
-            print(f"The output of {test} ends with:", *(f"    {line[:200]}" for line in output[-25:]), sep="\n")
+            panic = next((number for number, line in enumerate(output) if " panicked at " in line), max(len(output) - 6, 0))
+            print(f"{test} has printed:", *(f"    {line[:300]}" for line in output[panic : panic + 6]), sep="\n")
         for step in self.failed_steps.read().splitlines():
             print(f"FAILED step: {step}")
         for test in self.failed_tests:

@@ -98,14 +98,7 @@ impl LocalTree {
             .unwrap_or(Path::new("."));
         let below = if fills { &to } else { parent };
         remove_abandoned(below);
-        let hidden = tempfile::Builder::new()
-            .prefix(HIDDEN)
-            .permissions(Permissions::from_mode(0o700))
-            .tempdir_in(below);
-        let hidden = hidden.map_err(|error| Error::local(below, io::Error::from(error.kind())))?;
-        let lock = File::open(hidden.path()).map_err(|error| Error::local(below, error))?;
-        // A failure is harmless: on a file system without locks, no directory is ever treated as abandoned.
-        let _ = lock.try_lock();
+        let (hidden, lock) = create_hidden(below).map_err(|error| Error::local(below, io::Error::from(error.kind())))?;
         Ok(LocalTree {
             hidden,
             _lock: lock,
@@ -331,6 +324,23 @@ fn name_of<'p>(path: &'p str, attributes: &Attributes) -> (&'p str, OsString) {
     (name, local_name(name, attribute))
 }
 
+/// Creates a hidden directory in `dir`, and returns it with the lock that shows that it is in use.
+fn create_hidden(dir: &Path) -> io::Result<(TempDir, File)> {
+    // Until the directory is locked, another extraction can take it for abandoned. Each does so at most once.
+    loop {
+        let hidden = tempfile::Builder::new().prefix(HIDDEN).permissions(Permissions::from_mode(0o700)).tempdir_in(dir)?;
+        let lock = match File::open(hidden.path()) {
+            Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            opened => opened?,
+        };
+        // A failure is harmless: on a file system without locks, no directory is ever treated as abandoned.
+        let _ = lock.lock();
+        if hidden.path().try_exists()? {
+            return Ok((hidden, lock));
+        }
+    }
+}
+
 /// Removes the hidden directories that this user's killed extractions have left in `dir`.
 fn remove_abandoned(dir: &Path) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
@@ -341,7 +351,8 @@ fn remove_abandoned(dir: &Path) {
             .as_encoded_bytes()
             .starts_with(HIDDEN.as_bytes())
             && entry.metadata().is_ok_and(is_own)
-            && File::open(entry.path()).is_ok_and(|hidden| hidden.try_lock().is_ok())
+            && let Ok(hidden) = File::open(entry.path())
+            && hidden.try_lock().is_ok()
         {
             let _ = fs::remove_dir_all(entry.path());
         }
@@ -404,4 +415,25 @@ fn set_attributes(
         last_modification,
     };
     result.and(rustix::fs::utimensat(CWD, local, &times, AtFlags::SYMLINK_NOFOLLOW).map_err(io::Error::from))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn extractions_into_one_directory_leave_each_other_alone() {
+        let dir = TempDir::new().unwrap();
+        std::thread::scope(|threads| {
+            for _ in 0..8 {
+                threads.spawn(|| {
+                    for _ in 0..200 {
+                        remove_abandoned(dir.path());
+                        let (hidden, _lock) = create_hidden(dir.path()).unwrap();
+                        fs::write(hidden.path().join(ROOT), "").unwrap();
+                    }
+                });
+            }
+        });
+    }
 }
