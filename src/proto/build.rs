@@ -62,6 +62,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // The encoding must be the same on every node, so maps are sorted by key.
         .btree_map(".minfs.raft.Membership")
         .btree_map(".minfs.v1")
+        .btree_map(".minfs.raft.PersonRecord")
+        .btree_map(".minfs.admin.Claims")
+        .btree_map(".minfs.admin.SignOnRule")
+        .boxed(".minfs.raft.Command.op.record_token")
         // `Reason` is non-exhaustive because later releases may add reasons.
         .enum_attribute(".minfs.v1.Reason", "#[non_exhaustive]")
         .bytes(".minfs.v1.Block.ticket")

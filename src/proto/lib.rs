@@ -33,6 +33,7 @@ pub mod direct_writes;
 mod disputes;
 mod elements;
 mod file_counts;
+mod find_users;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 pub mod heartbeat;
@@ -47,6 +48,7 @@ pub mod path;
 pub mod refusals;
 pub mod reports;
 pub mod shards;
+pub mod sign_on;
 pub mod state_hash;
 mod timeout;
 

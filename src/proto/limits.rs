@@ -109,7 +109,7 @@ pub fn check_key_id(id: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// The id prefix of the hidden access keys whose secrets store people's single sign-on records.
+/// The id prefix of the hidden access keys in whose secrets release 0.6.0 stores people's single sign-on records.
 pub const MEMBERSHIP_KEY: &str = "SSR";
 
 /// Returns whether `id` names a hidden key that stores a single sign-on record. After the prefix, such an id has a
@@ -121,6 +121,9 @@ pub fn is_membership_key(id: &str) -> bool {
 
 /// The maximum size of a stored single sign-on record, in bytes.
 pub const MAX_MEMBERSHIP_BYTES: usize = 128 << 10;
+
+/// The maximum number of users in an answer to `FindUsers`.
+pub const MAX_FOUND_USERS: usize = 1000;
 
 /// Checks the secret of a key.
 ///

@@ -8,7 +8,8 @@ pub const REQUEST_ID: &str = "minfs-request-id";
 pub const USER: &str = "minfs-user";
 
 /// Sent by a gateway to restrict a request: it must be allowed both by the user's rights and by these grants. The value
-/// is an encoded [`admin::User`](crate::admin::User) with only its grants set.
+/// is an encoded [`admin::User`](crate::admin::User) with only its grants set. If it has a name
+/// instead, that names a session of single sign-on, whose rights the MetaServer computes.
 pub const WITHIN: &str = "minfs-within-bin";
 
 /// The metadata key for the token that authenticates a client's user.

@@ -98,6 +98,7 @@ impl<'a> Frontends<'a> {
         let entrance = network.as_ref().map(|it| it.entrance.clone());
         let (public_url, s3_address) = (arguments.endpoint()?, s3.listener.local_addr()?);
         startup.own_key = Some(credentials.id().to_owned());
+        startup.turns_sign_on_off = startup.sign_on.is_none();
         let started = startup.run(client, say).await;
         started.map_err(|error| format!("{error} (--apply)"))?;
         let (sign_on, problems) = (startup.sign_on.clone(), startup.problems.clone());
@@ -107,12 +108,7 @@ impl<'a> Frontends<'a> {
             ..(backend.condition)()
         };
         let reporting = client.start_reporting(condition).await;
-        let lifetimes = sign_on.iter().flat_map(|it| it.lifetimes()).collect();
-        let keys = Arc::new(
-            ClusterKeys::new(client, None)
-                .and(credentials.keys(ADMIN))
-                .with_lifetimes(lifetimes),
-        );
+        let keys = Arc::new(ClusterKeys::new(client, None).and(credentials.keys(ADMIN)));
         let mut settings = minfs_s3::Settings {
             record: record.clone(),
             ..minfs_s3::Settings::default()

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use minfs_proto::admin::{Grant, User};
+use minfs_proto::admin::Grant;
 use minfs_proto::metadata;
 use minfs_proto::old_servers::OldServers;
 use minfs_security::{Https, Tls, Token};
@@ -298,15 +298,8 @@ impl Client {
     /// Returns a client for a gateway that restricts its user: a request must be allowed both by the user's rights and
     /// by `scope`. With `None`, only the user's rights count.
     pub fn within(&self, scope: Option<&Grants>) -> Self {
-        let encoded = |scope: &Grants| {
-            User {
-                grants: scope.to_vec(),
-                ..User::default()
-            }
-            .encode_to_vec()
-        };
         Self {
-            within: scope.map(|scope| MetadataValue::from_bytes(&encoded(scope))),
+            within: scope.map(|scope| MetadataValue::from_bytes(&scope.to_scope().encode_to_vec())),
             ..self.clone()
         }
     }

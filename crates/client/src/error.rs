@@ -74,6 +74,17 @@ impl From<Refusal> for Error {
 }
 
 impl Error {
+    /// Whether the server has a release that does not know the call.
+    pub(crate) fn is_unimplemented(&self) -> bool {
+        matches!(
+            self,
+            Error::Server {
+                code: Code::Unimplemented,
+                ..
+            }
+        )
+    }
+
     /// Converts a gRPC status that will not be retried into an `Error`.
     pub(super) fn answer(status: &Status) -> Self {
         let message = match status.message() {

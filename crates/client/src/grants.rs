@@ -12,7 +12,11 @@ use serde::{Deserialize, Serialize};
 /// A map from normalized absolute paths to the right that applies at and below each path.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "BTreeMap<String, String>", into = "BTreeMap<String, String>")]
-pub struct Grants(BTreeMap<String, Right>);
+pub struct Grants {
+    rights: BTreeMap<String, Right>,
+    /// The session of single sign-on for which the MetaServers have computed these grants, or an empty string.
+    session: String,
+}
 
 /// Returns the name of a right as users write it: `read`, `write` or `administer`.
 pub fn word(right: Right) -> &'static str {
@@ -42,15 +46,16 @@ impl TryFrom<BTreeMap<String, String>> for Grants {
             }
         }
         match grants.len() <= MAX_GRANTS {
-            true => Ok(Grants(grants)),
+            true => Ok(Grants::new(grants)),
             false => Err(format!("a user can have {MAX_GRANTS} grants")),
         }
     }
 }
 
 impl From<Grants> for BTreeMap<String, String> {
-    fn from(Grants(grants): Grants) -> Self {
+    fn from(grants: Grants) -> Self {
         grants
+            .rights
             .into_iter()
             .map(|(path, right)| (path, word(right).to_owned()))
             .collect()
@@ -61,23 +66,55 @@ impl From<Grants> for BTreeMap<String, String> {
 impl<'g> FromIterator<&'g Grants> for Grants {
     fn from_iter<T: IntoIterator<Item = &'g Grants>>(all: T) -> Self {
         let mut sum = BTreeMap::new();
-        for (path, right) in all.into_iter().flat_map(|grants| &grants.0) {
+        for (path, right) in all.into_iter().flat_map(|grants| &grants.rights) {
             let highest = sum.entry(path.clone()).or_insert(*right);
             *highest = (*right).max(*highest);
         }
-        Grants(sum)
+        Grants::new(sum)
     }
 }
 
 impl Grants {
+    fn new(rights: BTreeMap<String, Right>) -> Grants {
+        Grants {
+            rights,
+            session: String::new(),
+        }
+    }
+
+    /// Decodes the scope of a key.
+    pub(crate) fn of_scope(scope: User) -> Grants {
+        Grants {
+            rights: scope
+                .grants
+                .iter()
+                .map(|grant| (grant.path.clone(), grant.right()))
+                .collect(),
+            session: scope.name,
+        }
+    }
+
+    /// Encodes these grants as the scope of a request. A session is only named, and the MetaServers judge it anew.
+    pub(crate) fn to_scope(&self) -> User {
+        User {
+            name: self.session.clone(),
+            grants: if self.session.is_empty() {
+                self.to_vec()
+            } else {
+                Vec::new()
+            },
+            ..User::default()
+        }
+    }
+
     /// Returns grants that allow everything on every path. Used as a scope, they do not restrict a user at all.
     pub fn everything() -> Grants {
-        Grants([("/".to_owned(), Right::Administer)].into())
+        Grants::new([("/".to_owned(), Right::Administer)].into())
     }
 
     /// Returns whether there are no grants.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.rights.is_empty()
     }
 
     /// The grants in the order of their paths.
@@ -86,7 +123,7 @@ impl Grants {
             path: path.clone(),
             right: (*right).into(),
         };
-        self.0.iter().map(grant).collect()
+        self.rights.iter().map(grant).collect()
     }
 
     /// Returns the changes that give `user` each grant in this set that the user does not have yet. Changes that lower
@@ -110,7 +147,7 @@ impl Grants {
         let others = user
             .grants
             .iter()
-            .filter(|grant| !self.0.contains_key(&grant.path));
+            .filter(|grant| !self.rights.contains_key(&grant.path));
         others.map(|grant| Change::Revoke(grant.path.clone()))
     }
 }
@@ -134,7 +171,7 @@ mod tests {
             ("/u/c", Right::Write),
             ("/u", Right::Read),
         ];
-        let grants = Grants(wanted.map(|(path, right)| (path.to_owned(), right)).into());
+        let grants = Grants::new(wanted.map(|(path, right)| (path.to_owned(), right)).into());
         assert_eq!(
             Vec::from_iter(grants.grants(&user)),
             wanted.map(|(path, right)| Change::Grant(grant(path, right)))

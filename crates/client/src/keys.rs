@@ -2,7 +2,7 @@
 //! the users on whose behalf they act.
 //!
 //! Begin with the trait [`Keys`], and with [`ClusterKeys`], which asks the MetaServers. The submodules `temporary` and
-//! `membership` implement temporary keys and the records of single sign-on.
+//! `membership` implement temporary keys and the sign-on records of release 0.6.0.
 
 mod membership;
 mod temporary;
@@ -14,14 +14,12 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use minfs_input::{home, text_file};
-use minfs_proto::admin::GetKeyResponse;
-use minfs_proto::limits::is_membership_key;
-use minfs_proto::metadata::GATEWAY_ITSELF;
+use minfs_proto::admin::{CheckKeyRequest, CheckKeyResponse, GetKeyResponse};
 
 pub use self::membership::{Membership, PERSON_GROUPS, Verdict, is_person, now_seconds};
 pub use self::temporary::{Holder, Rules, TAG_LENGTH, TemporaryId, TemporaryKey, is_of_sign_on, is_origin};
 use crate::grants::Grants;
-use crate::{Client, Error};
+use crate::{Client, Error, rpc};
 
 /// An access key.
 #[derive(Clone, PartialEq, Eq)]
@@ -189,16 +187,10 @@ impl Keys for OneKey {
 pub struct ClusterKeys {
     client: Client,
     own: Vec<OneKey>,
-    known: Mutex<HashMap<String, (Instant, Key)>>,
-    /// The cached single sign-on records, by user name.
-    people: Mutex<HashMap<String, KnownPerson>>,
+    known: Mutex<HashMap<String, (Instant, ScopedKey)>>,
     /// How long keys stay valid after a sign-in, by prefix of the user name. Set by [`Self::with_lifetimes`].
     lifetimes: Vec<(String, Duration)>,
 }
-
-/// When a user's single sign-on record was read, and the record. The record is `None` for a user that does not use
-/// single sign-on.
-type KnownPerson = (Instant, Option<Arc<Membership>>);
 
 /// The default time for which a person's long-lived keys and links stay valid after that person's last single sign-on.
 pub const KEYS_LAST: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -218,7 +210,6 @@ impl ClusterKeys {
             client: client.acting_for("s3"),
             own: first.into_iter().collect(),
             known: Mutex::default(),
-            people: Mutex::default(),
             lifetimes: Vec::new(),
         }
     }
@@ -230,14 +221,13 @@ impl ClusterKeys {
     }
 
     /// Sets how long keys stay valid after their owner's last single sign-on. Each entry gives the lifetime for the
-    /// user names with one prefix. The lifetime also applies to keys created by release 0.5.0, which otherwise never
-    /// expire.
+    /// user names with one prefix, and overrides the provider's setting `keys_last`.
     #[must_use]
     pub fn with_lifetimes(self, lifetimes: Vec<(String, Duration)>) -> Self {
         Self { lifetimes, ..self }
     }
 
-    fn known(&self) -> MutexGuard<'_, HashMap<String, (Instant, Key)>> {
+    fn known(&self) -> MutexGuard<'_, HashMap<String, (Instant, ScopedKey)>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -246,102 +236,88 @@ impl ClusterKeys {
         if id.is_some_and(|id| id.has_expired) {
             return Ok(None);
         }
-        let Some(mut key) = self.stored(id.map_or(access_key, |id| id.origin)).await? else {
-            return Ok(None);
-        };
-        if id.is_some() {
-            key.secret = TemporaryKey::secret(access_key, &key.secret);
-        }
-        let rules = id.and_then(|id| id.rules());
-        let is_lasting = id.is_none_or(|id| id.is_lasting);
-        let set_for = |name: &str| {
-            let mut all = self.lifetimes.iter();
-            Some(all.find(|(prefix, _)| name.starts_with(prefix))?.1)
-        };
-        let is_over = |person: &Membership, lifetime: Duration| {
-            is_lasting && now_seconds() > person.signed_in.saturating_add(lifetime.as_secs())
-        };
-        let Some(rules) = rules else {
-            // This key has all rights of its user. If the user comes from single sign-on, the key expires only if the
-            // operator has set a lifetime.
-            let has_ended = match set_for(&key.user).filter(|_| is_lasting) {
-                Some(lifetime) => (self.person(&key.user, 0).await?).is_some_and(|it| is_over(&it, lifetime)),
-                None => false,
-            };
-            return Ok((!has_ended).then(|| key.into()));
-        };
-        let Some(record) = self.person(&key.user, rules.version).await? else {
-            return Ok(None);
-        };
-        let shared = rules.tags.first().and_then(|tag| record.people.get(tag));
-        let (person, name) = shared.map_or((&*record, &key.user), |it| (it, &it.identity));
-        let scope = person.grants_of(rules.tags.iter().map(String::as_str));
-        // If a person has lost all grants, still return a short-lived key, so that the S3 gateway can explain why the
-        // request is denied. This does not apply if several people share the user.
-        let has_ended = scope.is_empty() && (is_lasting || !record.people.is_empty())
-            || is_over(person, set_for(name).unwrap_or(KEYS_LAST));
-        let scope = Some(Arc::new(scope));
-        Ok((!has_ended).then_some(ScopedKey { key, scope }))
-    }
-
-    /// Returns a user's single sign-on record, bypassing the cache if the cached record is older than `version`.
-    /// Returns `None` if single sign-on did not create the user and nobody signs in as that user.
-    async fn person(&self, name: &str, version: u32) -> crate::Result<Option<Arc<Membership>>> {
-        let people = || self.people.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = people()
-            .get(name)
-            .filter(|(since, _)| since.elapsed() < KNOWN_FOR)
-            .cloned();
-        if let Some((_, person)) = known.filter(|(_, it)| it.as_ref().map_or(0, |it| it.version) >= version) {
-            return Ok(person);
-        }
-        let client = self.client.acting_for(GATEWAY_ITSELF).linearizable();
-        let found = Membership::read(&client, name)
-            .await?
-            .filter(|(user, stored)| is_person(user) || !stored.people.is_empty());
-        let person = found.map(|(user, mut membership)| {
-            if !is_person(&user) {
-                // Single sign-on did not create this user; people only sign in as it. The user's own keys therefore
-                // never expire.
-                membership.signed_in = u64::MAX;
-            } else if membership.signed_in == 0 {
-                // Release 0.5.0 did not record sign-ins. Use the creation time of the person's newest key, since
-                // creating it required a sign-in.
-                let made = user
-                    .keys
-                    .iter()
-                    .filter(|key| !is_membership_key(&key.id))
-                    .map(|key| key.since_ms);
-                membership.signed_in = made.max().unwrap_or(0).unsigned_abs() / 1000;
-            }
-            Arc::new(membership)
-        });
-        let mut people = people();
-        if people.len() >= MAX_KNOWN {
-            people.clear();
-        }
-        people.insert(name.to_owned(), (Instant::now(), person.clone()));
-        Ok(person)
-    }
-
-    async fn stored(&self, access_key: &str) -> crate::Result<Option<Key>> {
-        let found = self.known().get(access_key).cloned();
-        if let Some((_, key)) = found.filter(|(since, _)| since.elapsed() < KNOWN_FOR) {
+        let cached = self.known().get(access_key).cloned();
+        if let Some((_, key)) = cached.filter(|(since, _)| since.elapsed() < KNOWN_FOR) {
             return Ok(Some(key));
         }
-        let GetKeyResponse { user, secret } = match self.client.key(access_key).await {
-            Ok(found) => found,
+        let found = match self
+            .check(
+                id.map_or(access_key, |id| id.origin),
+                id.map_or("", |id| id.rules),
+            )
+            .await
+        {
+            Ok(found) if !self.has_ended(id, &found) => found,
             // A cluster without authentication denies all key lookups.
-            Err(Error::NotFound(_) | Error::Denied(_)) => return Ok(None),
+            Ok(_) | Err(Error::NotFound(_) | Error::Denied(_)) => return Ok(None),
             Err(failure) => return Err(failure),
         };
-        let key = Key { secret, user };
-        let mut known = self.known();
-        if known.len() >= MAX_KNOWN {
-            known.clear();
+        let secret = match id {
+            Some(_) => TemporaryKey::secret(access_key, &found.secret),
+            None => found.secret,
+        };
+        let key = ScopedKey {
+            key: Key {
+                secret,
+                user: found.user,
+            },
+            scope: found.scope.map(|scope| Arc::new(Grants::of_scope(scope))),
+        };
+        // A key without rights is not cached, so that it works as soon as its person has signed in again.
+        if key.scope.as_ref().is_none_or(|scope| !scope.is_empty()) {
+            let mut known = self.known();
+            if known.len() >= MAX_KNOWN {
+                known.clear();
+            }
+            known.insert(access_key.to_owned(), (Instant::now(), key.clone()));
         }
-        known.insert(access_key.to_owned(), (Instant::now(), key.clone()));
         Ok(Some(key))
+    }
+
+    async fn check(&self, id: &str, session: &str) -> crate::Result<CheckKeyResponse> {
+        let request = CheckKeyRequest {
+            id: id.to_owned(),
+            session: session.to_owned(),
+        };
+        let client = if session.is_empty() {
+            &self.client
+        } else {
+            &self.client.linearizable()
+        };
+        match rpc::check_key(client, request).await {
+            Err(error) if error.is_unimplemented() && session.is_empty() => {
+                let GetKeyResponse { user, secret } = client.key(id).await?;
+                Ok(CheckKeyResponse {
+                    user,
+                    secret,
+                    ..CheckKeyResponse::default()
+                })
+            }
+            Err(error) if error.is_unimplemented() => Err(Error::Unavailable(
+                "single sign-on needs newer MetaServers: upgrade them before the gateways".to_owned(),
+            )),
+            found => found,
+        }
+    }
+
+    /// Returns whether a person's key counts as unknown. A short-lived key of her own user never does, so that the S3
+    /// gateway can explain why a request is denied.
+    fn has_ended(&self, id: Option<TemporaryId<'_>>, found: &CheckKeyResponse) -> bool {
+        let is_lasting = id.is_none_or(|id| id.is_lasting);
+        let has_session = id.is_some_and(|id| !id.rules.is_empty());
+        let has_no_rights = found.scope.as_ref().is_some_and(|scope| scope.grants.is_empty());
+        let overridden = self
+            .lifetimes
+            .iter()
+            .find(|(prefix, _)| prefix.strip_suffix('.') == Some(&found.provider));
+        let set = overridden
+            .map(|(_, lifetime)| lifetime.as_secs())
+            .or(Some(found.keys_last_s).filter(|seconds| *seconds > 0));
+        // A key without a session, such as one of release 0.5.0, expires only if the operator has set a lifetime.
+        let lifetime = set.or(has_session.then_some(KEYS_LAST.as_secs()));
+        let is_over =
+            lifetime.is_some_and(|lifetime| now_seconds() > found.signed_in.saturating_add(lifetime));
+        has_session && has_no_rights && (is_lasting || found.is_shared) || is_lasting && is_over
     }
 }
 

@@ -145,6 +145,10 @@ calls! {
     Read list_users(admin::ListUsersRequest) -> admin::ListUsersResponse = ListUsers;
     Write add_key(admin::AddKeyRequest) -> admin::AddKeyResponse = AddKey;
     Read get_key(admin::GetKeyRequest) -> admin::GetKeyResponse = GetKey;
+    Read find_users(admin::FindUsersRequest) -> admin::FindUsersResponse = FindUsers;
+    Read check_key(admin::CheckKeyRequest) -> admin::CheckKeyResponse = CheckKey;
+    Read set_sign_on_rules(admin::SetSignOnRulesRequest) -> admin::SetSignOnRulesResponse = SetSignOnRules;
+    Read sign_in(admin::SignInRequest) -> admin::SignInResponse = SignIn;
     Read locate_blocks(admin::LocateBlocksRequest) -> admin::LocateBlocksResponse = LocateBlocks;
     Read seal_block(admin::SealBlockRequest) -> admin::SealBlockResponse = SealBlock;
     Read discard_replica(admin::DiscardReplicaRequest) -> admin::DiscardReplicaResponse = DiscardReplica;

@@ -4,7 +4,8 @@ use std::fmt;
 
 use minfs_proto::admin::user_change::Change;
 use minfs_proto::admin::{
-    AddKeyRequest, ChangeUserRequest, GetKeyRequest, GetKeyResponse, KeyLabel, ListUsersRequest, User,
+    AddKeyRequest, ChangeUserRequest, FindUsersRequest, FindUsersResponse, GetKeyRequest, GetKeyResponse,
+    KeyLabel, ListUsersRequest, Right, SetSignOnRulesRequest, SignInRequest, SignInResponse, User,
     UserChange,
 };
 use minfs_security::Token;
@@ -109,9 +110,76 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Denied`](super::Error::Denied) if the servers do not accept the caller's credentials.
     pub async fn users(&self) -> Result<Vec<User>> {
-        rpc::list_users(self, ListUsersRequest {})
-            .await
-            .map(|answer| answer.users)
+        let mut users = Vec::<User>::new();
+        loop {
+            let page = self
+                .page_of_users(users.last().map_or("", |last| &last.name), u32::MAX)
+                .await?;
+            users.extend(page.users);
+            if !page.has_more {
+                return Ok(users);
+            }
+        }
+    }
+
+    /// Returns up to `limit` of the users whose names come after `after`. A page has at most 1,000 users.
+    ///
+    /// # Errors
+    /// Fails as [`Self::users`] does.
+    pub async fn page_of_users(&self, after: &str, limit: u32) -> Result<FindUsersResponse> {
+        self.find_users(FindUsersRequest {
+            after: after.to_owned(),
+            limit,
+            ..FindUsersRequest::default()
+        })
+        .await
+    }
+
+    /// Returns the user `name`, or `None` if there is none or the caller may not see it.
+    ///
+    /// # Errors
+    /// Fails as [`Self::users`] does.
+    pub async fn user(&self, name: &str) -> Result<Option<User>> {
+        let request = FindUsersRequest {
+            names: vec![name.to_owned()],
+            ..FindUsersRequest::default()
+        };
+        Ok(self.find_users(request).await?.users.pop())
+    }
+
+    /// Finds users by name or uid, or explains the rights of one. The cost does not grow with the number of users.
+    ///
+    /// # Errors
+    /// Fails as [`Self::users`] does, and if the user to explain does not exist.
+    pub async fn find_users(&self, request: FindUsersRequest) -> Result<FindUsersResponse> {
+        match rpc::find_users(self, request.clone()).await {
+            Err(error) if error.is_unimplemented() && request.explain.is_empty() => {
+                let users = rpc::list_users(self, ListUsersRequest {}).await?.users;
+                let mut grants = users.iter().flat_map(|user| &user.grants);
+                let sees_all =
+                    users.is_empty() || grants.any(|it| it.path == "/" && it.right() == Right::Administer);
+                Ok(FindUsersResponse {
+                    sees_all,
+                    ..request.among(users)
+                })
+            }
+            found => found,
+        }
+    }
+
+    /// Replaces or compares the cluster's rules of single sign-on. Returns whether the cluster had other rules.
+    #[doc(hidden)]
+    pub async fn set_sign_on_rules(&self, request: SetSignOnRulesRequest) -> Result<bool> {
+        match rpc::set_sign_on_rules(self, request).await {
+            Err(error) if error.is_unimplemented() => Err(minfs_proto::refusals::format_not_raised().into()),
+            answer => Ok(answer?.differed),
+        }
+    }
+
+    /// Has the cluster judge and record a token that this gateway has verified.
+    #[doc(hidden)]
+    pub async fn sign_in(&self, request: SignInRequest) -> Result<SignInResponse> {
+        rpc::sign_in(self, request).await
     }
 
     /// Creates a random access key for `user`, and returns it. Save the secret, because users cannot read it again

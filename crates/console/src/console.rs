@@ -146,6 +146,8 @@ impl Console {
             return Ok(None);
         }
         let found = self.keys.find_scoped(id).await?;
+        // A person whom no rule admits any more is signed out.
+        let found = found.filter(|key| key.scope.as_ref().is_none_or(|scope| !scope.is_empty()));
         let mut remembered = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
         if remembered.len() >= MAX_REMEMBERED {
             remembered.clear();

@@ -267,6 +267,34 @@ impl AdminService for Handler {
         unsupported()
     }
 
+    async fn find_users(
+        &self,
+        _: Request<minfs_proto::admin::FindUsersRequest>,
+    ) -> Answer<minfs_proto::admin::FindUsersResponse> {
+        unsupported()
+    }
+
+    async fn check_key(
+        &self,
+        _: Request<minfs_proto::admin::CheckKeyRequest>,
+    ) -> Answer<minfs_proto::admin::CheckKeyResponse> {
+        unsupported()
+    }
+
+    async fn set_sign_on_rules(
+        &self,
+        _: Request<minfs_proto::admin::SetSignOnRulesRequest>,
+    ) -> Answer<minfs_proto::admin::SetSignOnRulesResponse> {
+        unsupported()
+    }
+
+    async fn sign_in(
+        &self,
+        _: Request<minfs_proto::admin::SignInRequest>,
+    ) -> Answer<minfs_proto::admin::SignInResponse> {
+        unsupported()
+    }
+
     async fn add_key(&self, _: Request<AddKeyRequest>) -> Answer<AddKeyResponse> {
         unsupported()
     }

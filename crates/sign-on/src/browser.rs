@@ -14,7 +14,7 @@ use minfs_daemon::yaml::Secret;
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 
-use crate::contact::Proof;
+use crate::claims::Proof;
 use crate::provider::{Provider, reason};
 use crate::{Claims, Refusal, Result, SignInServer, SignOn, SignedIn, noted, text};
 

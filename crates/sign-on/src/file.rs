@@ -91,6 +91,7 @@ pub(crate) fn read(path: &Path) -> Result<SignOn, String> {
     Ok(SignOn {
         console_url: console_url.transpose()?,
         providers,
+        stored: Default::default(),
     })
 }
 

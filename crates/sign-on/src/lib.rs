@@ -5,44 +5,50 @@
 //!
 //! - `file` reads the operator's file of providers and rules.
 //! - `provider` fetches a provider's endpoints and signing keys, and `verify` checks a token against those keys.
-//! - `rules` matches the claims of a token against the rules.
+//! - `rules` and `claims` convert the rules and a token's claims for the MetaServers, which decide about all rights.
 //! - `names` derives a person's identity and user name from a token.
-//! - `contact` works out how a sign-in changes the stored record of the rules that admit a person.
-//! - `accounts` creates the user and the key in the cluster.
+//! - `strangers` remembers the refusals that the cluster does not store.
 //! - `browser` implements the authorization code flow for the console.
 //!
 //! Invariants: nobody can sign in unless a rule admits them. No message contains the text of a token. An existing
 //! session keeps working without contacting the provider.
 
-mod accounts;
 mod browser;
-mod contact;
+mod claims;
 mod file;
 mod names;
 mod provider;
 mod rules;
+mod strangers;
 #[cfg(test)]
 mod tests;
 mod verify;
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use minfs_client::Client;
 pub use minfs_client::keys::is_person;
 use minfs_client::keys::{Holder, Rules, TemporaryKey, now_seconds};
+use minfs_client::proto::admin::{SetSignOnRulesRequest, SignInRequest, SignOnRules};
 use minfs_client::proto::metadata::GATEWAY_ITSELF;
+use minfs_client::proto::v1::Reason;
+use minfs_client::{Client, Error, NewKey};
 use minfs_daemon::record::{AuditEvent, Author, Recorder};
 use serde_json::{Map, Value};
+use tokio::sync::OnceCell;
 
 pub use self::browser::{Attempt, VIEW};
-use self::contact::{Proof, tag_of};
+use self::claims::Proof;
 use self::provider::Provider;
-use self::rules::Rule;
+
+/// For how long a link that a person has made in the console can outlive her session.
+pub const LINKS_LAST: Duration = Duration::from_secs(30 * 24 * 3600);
+
+/// How long a gateway waits for the cluster to take its rules, before it reports a problem and tries again later.
+const STORED_WITHIN: Duration = Duration::from_secs(3);
 
 type Claims = Map<String, Value>;
 type Result<T, E = Refusal> = std::result::Result<T, E>;
@@ -64,7 +70,7 @@ pub enum Refusal {
     Provider(String),
     /// The cluster has failed to read or create the user or the key.
     #[error(transparent)]
-    Cluster(#[from] minfs_client::Error),
+    Cluster(#[from] Error),
 }
 
 /// The result of a successful sign-in.
@@ -100,6 +106,8 @@ pub struct SignOn {
     /// The public URL of the console, with a trailing slash.
     console_url: Option<String>,
     providers: Vec<Arc<Provider>>,
+    /// Is set when the cluster has taken these rules.
+    stored: OnceCell<()>,
 }
 
 impl std::fmt::Debug for SignOn {
@@ -134,6 +142,57 @@ impl SignOn {
             Some(format!("the provider {} cannot be asked: {why}", provider.name))
         };
         self.providers.iter().filter_map(problem).collect()
+    }
+
+    /// Makes these rules those of the cluster. After that has succeeded once, only checks that they still are. Returns
+    /// a message for the operator if they are not in force.
+    pub async fn enforce(&self, client: &Client) -> Option<String> {
+        let client = client.acting_for(GATEWAY_ITSELF).with_timeout(STORED_WITHIN);
+        if !self.stored.initialized() {
+            let why = self.store(&client).await.err()?;
+            return Some(format!("the rules of --sign-on are not in force yet: {why}"));
+        }
+        let differ = client.set_sign_on_rules(self.request(true)).await.ok()?;
+        differ.then(|| "the rules of --sign-on are not in force, because the cluster has got other rules since this start: start all gateways and consoles with the same file".to_owned())
+    }
+
+    /// Deletes the cluster's rules, if it has any. Then no key of single sign-on works. Returns whether it had rules.
+    ///
+    /// # Errors
+    /// Fails if the cluster is unavailable.
+    pub async fn turn_off(client: &Client) -> Result<bool, Error> {
+        let client = client.acting_for(GATEWAY_ITSELF).with_timeout(STORED_WITHIN);
+        let set = |only_compares| {
+            client.set_sign_on_rules(SetSignOnRulesRequest {
+                rules: None,
+                only_compares,
+            })
+        };
+        Ok(set(true).await? && set(false).await?)
+    }
+
+    fn request(&self, only_compares: bool) -> SetSignOnRulesRequest {
+        let providers = self.providers.iter().map(|it| it.for_cluster()).collect();
+        SetSignOnRulesRequest {
+            rules: Some(SignOnRules { providers }),
+            only_compares,
+        }
+    }
+
+    async fn store(&self, client: &Client) -> Result<(), Error> {
+        let began = std::time::Instant::now();
+        let store = async || loop {
+            match client.set_sign_on_rules(self.request(false)).await {
+                // A server that has just started for the first time, or after an upgrade, is about to raise its format.
+                Err(why)
+                    if why.reason() == Some(Reason::FormatNotRaised) && began.elapsed() < STORED_WITHIN =>
+                {
+                    tokio::time::sleep(STORED_WITHIN / 50).await;
+                }
+                stored => return stored.map(drop),
+            }
+        };
+        self.stored.get_or_try_init(store).await.copied()
     }
 
     /// Exchanges `token` for a temporary key, as `AssumeRoleWithWebIdentity` does. If the rules admit the token as
@@ -176,37 +235,44 @@ impl SignOn {
         holder: Holder,
         lifetime: Duration,
     ) -> Result<SignedIn> {
-        let client = frontend.client.acting_for(GATEWAY_ITSELF).linearizable();
-        let is_role = |name: &&str| self.providers.iter().any(|it| it.has_role(name));
-        let claims = proof.claims();
-        let rule = provider.admitting(claims, role.filter(is_role));
-        // Record the token's claims even if this sign-in is refused, so that a person who has left a group loses that
-        // group's rights.
-        let person = meet(
-            &client,
-            provider,
-            proof,
-            rule.as_ref().is_ok_and(|rule| rule.user.is_none()),
-        )
-        .await?;
-        let chosen = rule.as_ref().ok().and_then(|rule| rule.user.as_deref());
-        let as_shared = meet_shared(&client, provider, proof, chosen).await?;
-        let (user, rules) = match (&rule?.user, person) {
-            (Some(user), _) => (user.clone(), as_shared),
-            (None, Some((user, rules))) => (user, Some(rules)),
-            (None, None) => return Err(outdated()),
+        let client = frontend.client.acting_for(GATEWAY_ITSELF);
+        self.store(&client).await?;
+        let token = provider.verified(proof);
+        let stranger = (token.person().to_owned(), token.audience.clone());
+        let at = token.order(now_seconds());
+        let in_use = match holder {
+            Holder::Program => lifetime,
+            Holder::Console => lifetime + LINKS_LAST,
         };
-        if rules.as_ref().is_some_and(|rules| rules.tags.is_empty()) {
-            // The list of rules is also empty if the user does not exist. Report that case with its own error.
-            accounts::existing(&client, &user).await?;
-            return Err(outdated());
+        let request = SignInRequest {
+            token: Some(token),
+            role: role.unwrap_or_default().to_owned(),
+            lifetime_s: in_use.as_secs(),
+            refused: provider.refusals.latest(&stranger),
+        };
+        let answer = client.sign_in(request).await.map_err(|error| match error {
+            Error::Denied(why) => Refusal::Denied(why),
+            other => other.into(),
+        })?;
+        let claims = proof.claims();
+        if answer.is_unrecorded_loss {
+            provider.refusals.remember(stranger, at);
         }
-        let origin = accounts::origin_of(&client, &user).await?;
+        if answer.lacks_name {
+            provider.user_name(claims)?;
+        }
+        let Some(session) = Rules::parse(&answer.session) else {
+            return Err(provider.no_rule(claims, &answer.role, &answer.unmet_claims));
+        };
+        let origin = NewKey {
+            id: answer.origin_id,
+            secret: answer.origin_secret,
+        };
         Ok(SignedIn {
-            user,
+            user: answer.user,
             issuer: provider.issuer.clone(),
             subject: text(claims, "sub").to_owned(),
-            key: TemporaryKey::with_rules(&origin, holder, lifetime, rules.as_ref()),
+            key: TemporaryKey::with_rules(&origin, holder, lifetime, Some(&session)),
         })
     }
 
@@ -223,85 +289,6 @@ impl SignOn {
             .as_ref()
             .is_some_and(|url| url.starts_with(&format!("https://{host}/")))
     }
-}
-
-/// Updates a person's own user from the claims of a token. If `is_admitted` is set and the person has no user yet,
-/// creates one. Returns the user's name and the rules of the new session.
-async fn meet(
-    client: &Client,
-    provider: &Provider,
-    proof: &Proof,
-    is_admitted: bool,
-) -> Result<Option<(String, Rules)>> {
-    if provider.rules.iter().all(|rule| rule.grants.is_none()) {
-        return Ok(None);
-    }
-    let (identity, asked) = (
-        provider.identity(proof.claims()),
-        provider.user_name(proof.claims()),
-    );
-    let known = accounts::users_of(client, &identity, asked.as_deref().ok()).await?;
-    let contact = provider.contact(proof, None, now_seconds());
-    let name = match (asked, &known[..]) {
-        // Keep the existing user name, unless `name_claim` is configured and this token contains that claim.
-        (asked, [only]) if asked.is_err() || provider.name_claim.is_none() => Some(only.clone()),
-        (Ok(asked), _) => Some(asked),
-        (Err(why), _) if is_admitted => return Err(why),
-        (Err(_), _) => None,
-    };
-    for former in known.iter().filter(|known| Some(*known) != name.as_ref()) {
-        let contact = if name.is_some() {
-            &contact.for_former_name()
-        } else {
-            &contact
-        };
-        accounts::record(client, former, contact).await?;
-    }
-    let Some(name) = name.filter(|name| is_admitted || known.contains(name)) else {
-        return Ok(None);
-    };
-    if !known.contains(&name) {
-        accounts::add(client, &name, &identity).await?;
-    }
-    let rules = accounts::record(client, &name, &contact).await?;
-    Ok(Some((name, rules)))
-}
-
-fn outdated() -> Refusal {
-    let why = "a later token has shown that the rules do not admit its person any more: get a new one";
-    Refusal::Denied(why.to_owned())
-}
-
-/// Updates the record of which shared users a person may act as. A shared user is an existing user that a rule names.
-///
-/// Returns the rules of the new session as the user `chosen`. Returns `None` if the session belongs to a workload
-/// instead of a person. Such a session has all rights of the user until it expires.
-async fn meet_shared(
-    client: &Client,
-    provider: &Provider,
-    proof: &Proof,
-    chosen: Option<&str>,
-) -> Result<Option<Rules>> {
-    // Only a provider with a `client_id` signs in people. A person's `sub` and `iss` never change, so a person cannot
-    // lose a rule that tests only those claims. Such a rule is recorded only for a sign-in to the console, where the
-    // person can create keys.
-    let is_for_people = |rule: &&Rule| {
-        let can_be_lost = rule.claims.keys().any(|name| name != "sub" && name != "iss");
-        let is_chosen_in_console = proof.with_userinfo.is_some() && rule.user.as_deref() == chosen;
-        provider.client_id.is_some() && (can_be_lost || is_chosen_in_console)
-    };
-    let rules = provider.rules.iter().filter(is_for_people);
-    let person = tag_of(&provider.identity(proof.claims()).stable);
-    let mut of_chosen = None;
-    for user in BTreeSet::from_iter(rules.filter_map(|rule| rule.user.as_deref())) {
-        let (contact, is_chosen) = (
-            provider.contact(proof, Some(user), now_seconds()),
-            Some(user) == chosen,
-        );
-        let rules = accounts::record_shared(client, user, &person, &contact, is_chosen).await?;
-        of_chosen = of_chosen.or(is_chosen.then_some(rules));
-    }
-    Ok(of_chosen)
 }
 
 /// Writes the outcome of a sign-in to the log and to the audit log.

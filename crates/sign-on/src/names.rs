@@ -1,20 +1,13 @@
 //! Derives a person's identity and user name from the claims of a token. This module does no I/O.
 
+use minfs_client::keys::Membership;
 use minfs_client::proto::limits::{MAX_USER_NAME_BYTES, check_user_name};
 use ring::digest::{SHA256, digest};
 use serde_json::Value;
 
+use crate::claims::{claim, is_trusted};
 use crate::provider::Provider;
-use crate::rules::{claim, is_trusted};
 use crate::{Claims, Refusal, Result, text};
-
-/// The permanent identity of a person at a provider. Unlike a name, it is never reassigned to somebody else.
-pub(crate) struct Identity {
-    /// An identifier that is the same for all OAuth clients of the provider.
-    pub(crate) stable: String,
-    /// The issuer and the claim `sub`. Release 0.5.0 identifies people only by this value.
-    pub(crate) by_subject: String,
-}
 
 impl Provider {
     /// Returns the claim that identifies the person, which is normally `sub`. Microsoft Entra ID gives each client a
@@ -26,10 +19,17 @@ impl Provider {
         if is_entra { object } else { text(claims, "sub") }
     }
 
-    pub(crate) fn identity(&self, claims: &Claims) -> Identity {
-        let [stable, by_subject] =
-            [self.subject(claims), text(claims, "sub")].map(|it| format!("{} {it}", self.issuer));
-        Identity { stable, by_subject }
+    /// Returns the permanent id of the person, which unlike a name is never reassigned. If release 0.5.0 has used another
+    /// id, which it derived from `sub` alone, that one follows.
+    pub(crate) fn identities(&self, claims: &Claims) -> Vec<String> {
+        let id = |subject| Membership::person_id(&format!("{} {subject}", self.issuer));
+        let mut ids = vec![id(self.subject(claims)), id(text(claims, "sub"))];
+        ids.dedup();
+        ids
+    }
+
+    pub(crate) fn name_by_subject(&self, claims: &Claims) -> String {
+        usable(&self.name, self.subject(claims))
     }
 
     /// Returns the prefix of the user names of this provider's people.
@@ -40,7 +40,7 @@ impl Provider {
     /// Returns the user name that follows from the claims of a token.
     pub(crate) fn user_name(&self, claims: &Claims) -> Result<String> {
         let Some(name) = &self.name_claim else {
-            return Ok(usable(&self.name, self.subject(claims)));
+            return Ok(self.name_by_subject(claims));
         };
         let denied = |why: &str| Refusal::Denied(format!("the claim {name} cannot name a user: {why}"));
         let own = match claim(claims, name) {

@@ -17,8 +17,8 @@ use serde_json::Value;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 
-use crate::contact::Refusals;
 use crate::rules::Rule;
+use crate::strangers::Refusals;
 use crate::{Refusal, Result};
 
 /// How long the provider's signing keys are cached. They are then fetched again, so that a key that the provider has

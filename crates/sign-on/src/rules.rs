@@ -1,14 +1,18 @@
-//! Finds the rules that admit a token, and explains a refusal if none does. This module does no I/O.
+//! Parses the operator's rules, converts them for the cluster, and explains why none admits a token.
+//! This module does no I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 
 use minfs_client::grants::Grants;
+use minfs_client::proto::admin::{ClaimCondition, SignOnProvider, SignOnRule};
 use minfs_client::proto::limits::check_user_name;
+use minfs_client::proto::sign_on::{USERINFO, tag_of_hash};
+use ring::digest::{SHA256, digest};
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
-use serde_json::Value;
 
+use crate::claims::{claim, is_trusted};
 use crate::provider::Provider;
 use crate::{Claims, Refusal, text};
 
@@ -90,78 +94,6 @@ impl<'de> Visitor<'de> for OneOrList {
     }
 }
 
-/// The result of matching a token against one rule.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Finding {
-    Admits,
-    /// The person does not satisfy the rule, for example after leaving a group.
-    NotThisPerson,
-    /// Only this sign-in fails the rule. Another token of the same person may satisfy it, such as one with a second
-    /// factor.
-    NotThisSignIn,
-}
-
-/// Looks up a claim by `name`. If there is no such claim, `name` is treated as a dotted path into nested objects, whose
-/// member names may also contain dots.
-pub(crate) fn claim<'c>(claims: &'c Claims, name: &str) -> Option<&'c Value> {
-    let inner = |(dot, _)| claim(claims.get(&name[..dot])?.as_object()?, &name[dot + 1..]);
-    let found = claims
-        .get(name)
-        .or_else(|| name.match_indices('.').find_map(inner));
-    found.filter(|value| !value.is_null())
-}
-
-fn fits(pattern: &str, text: &str) -> bool {
-    let mut parts = vec![String::new()];
-    for piece in pattern.split_inclusive('*') {
-        let last = parts.len() - 1;
-        match (piece.strip_suffix("\\*"), piece.strip_suffix('*')) {
-            (Some(before), _) => parts[last].extend([before, "*"]),
-            (None, Some(before)) => {
-                parts[last].push_str(before);
-                parts.push(String::new());
-            }
-            (None, None) => parts[last].push_str(piece),
-        }
-    }
-    let [first, middle @ .., last] = &parts[..] else {
-        return parts[0] == text;
-    };
-    // Match each literal part at its earliest position, which leaves the most text for the later parts.
-    let rest = text.strip_prefix(first).and_then(|rest| {
-        middle
-            .iter()
-            .try_fold(rest, |rest, part| Some(rest.split_once(part)?.1))
-    });
-    rest.is_some_and(|rest| rest.ends_with(last))
-}
-
-fn has(value: &Value, pattern: &str) -> bool {
-    match value {
-        Value::String(text) => fits(pattern, text),
-        Value::Array(all) => all.iter().any(|value| has(value, pattern)),
-        // For an object, match its member names: Zitadel reports each role as a member.
-        Value::Object(all) => all
-            .iter()
-            .any(|(key, it)| fits(pattern, key) && !matches!(it, Value::Null | Value::Bool(false))),
-        Value::Bool(_) | Value::Number(_) => {
-            pattern == "*" || serde_json::from_str::<Value>(pattern).is_ok_and(|wanted| wanted == *value)
-        }
-        Value::Null => false,
-    }
-}
-
-/// Returns whether the claim `name` can be trusted. `email` is trusted only if it is verified, because many providers
-/// let people enter any address. Entra ID uses `xms_edov` instead of `email_verified`.
-pub(crate) fn is_trusted(claims: &Claims, name: &str) -> bool {
-    let is_true = |name| {
-        claims
-            .get(name)
-            .is_some_and(|value| value == true || value == "true")
-    };
-    name != "email" || is_true("email_verified") || is_true("xms_edov")
-}
-
 impl Rule {
     pub(crate) fn check(&self) -> Result<(), String> {
         if self.claims.is_empty() {
@@ -177,70 +109,81 @@ impl Rule {
         }
     }
 
-    /// Returns the names of the rule's claims that the token does not satisfy.
-    fn unmet<'r>(&'r self, claims: &'r Claims) -> impl Iterator<Item = &'r str> {
-        let is_met = |name: &str, Patterns(patterns): &Patterns| {
-            let fits = |value| patterns.iter().any(|pattern| has(value, pattern));
-            is_trusted(claims, name) && claim(claims, name).is_some_and(fits)
-        };
-        let unmet = self
-            .claims
-            .iter()
-            .filter(move |(name, patterns)| !is_met(name, patterns));
-        unmet.map(|(name, _)| name.as_str())
-    }
-
-    pub(crate) fn judge(&self, claims: &Claims) -> Finding {
-        match Vec::from_iter(self.unmet(claims)) {
-            unmet if unmet.is_empty() => Finding::Admits,
-            unmet if unmet.iter().all(|name| OF_ONE_SIGN_IN.contains(name)) => Finding::NotThisSignIn,
-            _ => Finding::NotThisPerson,
-        }
+    /// Returns the tag by which keys of release 0.6.0 name this rule, for claims from `source`.
+    fn former_tag(&self, source: &str) -> String {
+        let claims = Vec::from_iter(self.claims.iter().map(|(name, patterns)| (name, &patterns.0)));
+        let text = serde_json::json!([source, claims]).to_string();
+        tag_of_hash(digest(&SHA256, text.as_bytes()).as_ref())
     }
 }
 
 impl Provider {
-    /// Returns the role name that selects `rule`: the user that the rule names, or the provider's name for a rule with
-    /// grants.
-    fn role_of<'r>(&'r self, rule: &'r Rule) -> &'r str {
-        rule.user.as_ref().unwrap_or(&self.name)
+    /// The audiences of the tokens for the console and for STS.
+    pub(crate) fn all_audiences(&self) -> impl Iterator<Item = &String> {
+        self.client_id.iter().chain(&self.audiences)
     }
 
-    pub(crate) fn has_role(&self, role: &str) -> bool {
-        self.rules.iter().any(|rule| self.role_of(rule) == role)
+    /// Returns what the cluster stores about this provider.
+    pub(crate) fn for_cluster(&self) -> SignOnProvider {
+        SignOnProvider {
+            name: self.name.clone(),
+            issuer: self.issuer.clone(),
+            audiences: self.all_audiences().cloned().collect(),
+            keys_last_s: self.keys_last.map_or(0, |time| time.as_secs()),
+            rules: self
+                .rules
+                .iter()
+                .map(|rule| self.rule_for_cluster(rule))
+                .collect(),
+        }
     }
 
-    fn rules_of<'r>(&'r self, role: Option<&'r str>) -> impl Iterator<Item = &'r Rule> {
-        self.rules
-            .iter()
-            .filter(move |rule| role.is_none_or(|role| self.role_of(rule) == role))
+    fn rule_for_cluster(&self, rule: &Rule) -> SignOnRule {
+        // The jobs of one workload can have different claims at the same time, so none says anything about the others.
+        let is_for_workloads = self.client_id.is_none() && rule.user.is_some();
+        let condition = |(claim, Patterns(typed)): (&String, &Patterns)| {
+            // Some providers send a boolean as text.
+            let booleans = typed
+                .iter()
+                .filter(|it| ["True", "TRUE", "False", "FALSE"].contains(&it.as_str()));
+            ClaimCondition {
+                claim: claim.clone(),
+                patterns: typed
+                    .iter()
+                    .cloned()
+                    .chain(booleans.map(|it| it.to_lowercase()))
+                    .collect(),
+                is_personal: !is_for_workloads
+                    && !OF_ONE_SIGN_IN.contains(&&**claim)
+                    && claim != "sub"
+                    && claim != "iss",
+            }
+        };
+        let sources = self.all_audiences().map(String::as_str).chain([USERINFO]);
+        SignOnRule {
+            conditions: rule.claims.iter().map(condition).collect(),
+            user: rule.user.clone().unwrap_or_default(),
+            grants: rule.grants.iter().flat_map(Grants::to_vec).collect(),
+            former_tags: sources
+                .map(|source| (rule.former_tag(source), source.to_owned()))
+                .collect(),
+        }
     }
 
-    /// Returns the matching rule that determines the user for a token. If no `role` is given, a rule with grants takes
-    /// precedence over rules that name a user.
-    pub(crate) fn admitting<'r>(
-        &'r self,
-        claims: &Claims,
-        role: Option<&'r str>,
-    ) -> Result<&'r Rule, Refusal> {
-        let matching = self
-            .rules_of(role)
-            .filter(|rule| rule.judge(claims) == Finding::Admits);
-        matching.min_by_key(|rule| rule.user.is_some()).ok_or_else(|| {
-            let unmet = BTreeSet::from_iter(self.rules_of(role).flat_map(|rule| rule.unmet(claims)));
-            let causes = Vec::from_iter(unmet.into_iter().map(|name| cause(claims, name)));
-            let name = self
-                .name_claim
-                .as_ref()
-                .and_then(|name| claim(claims, name)?.as_str());
-            Refusal::Denied(format!(
-                "no rule of {} admits {:?}{}: {}",
-                self.name,
-                name.unwrap_or(text(claims, "sub")),
-                role.map(|role| format!(" as {role}")).unwrap_or_default(),
-                causes.join("; ")
-            ))
-        })
+    /// Returns the refusal of a token whose claims `unmet` satisfy no rule of `role`.
+    pub(crate) fn no_rule(&self, claims: &Claims, role: &str, unmet: &[String]) -> Refusal {
+        let causes = Vec::from_iter(unmet.iter().map(|name| cause(claims, name)));
+        let name = self
+            .name_claim
+            .as_ref()
+            .and_then(|name| claim(claims, name)?.as_str());
+        Refusal::Denied(format!(
+            "no rule of {} admits {:?}{}{role}: {}",
+            self.name,
+            name.unwrap_or(text(claims, "sub")),
+            if role.is_empty() { "" } else { " as " },
+            causes.join("; ")
+        ))
     }
 }
 

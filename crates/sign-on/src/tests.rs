@@ -1,6 +1,5 @@
-//! Tests the rules with tokens from common providers, and how later tokens change the rights of earlier sessions.
+//! Tests the rules with tokens from common providers.
 
-use minfs_client::keys::Membership;
 use serde_json::json;
 
 use super::*;
@@ -25,10 +24,17 @@ fn claims(token: Value) -> Claims {
 
 fn refusal(rule: &str, token: Value) -> Option<String> {
     let provider = provider("https://id.example.com", rule);
-    provider
-        .admitting(&claims(token), None)
-        .err()
-        .map(|why| why.to_string())
+    let token = claims(token);
+    let tested = Vec::from_iter(provider.rules[0].claims.keys().cloned());
+    (!admits(&provider, &token)).then(|| provider.no_rule(&token, "", &tested).to_string())
+}
+
+fn admits(provider: &Provider, token: &Claims) -> bool {
+    let proof = Proof {
+        token: token.clone(),
+        with_userinfo: None,
+    };
+    provider.for_cluster().rules[0].admits(&provider.verified(&proof).claims.unwrap())
 }
 
 #[test]
@@ -108,7 +114,7 @@ fn the_tokens_of_the_usual_providers_are_admitted_and_get_a_name() {
         ),
     ] {
         let (provider, token) = (provider(issuer, rule), claims(token));
-        assert!(provider.admitting(&token, None).is_ok(), "{issuer}");
+        assert!(admits(&provider, &token), "{issuer}");
         let user = provider.user_name(&token).unwrap();
         assert!(user.starts_with(name), "{user}");
         minfs_client::proto::limits::check_user_name(&user).unwrap();
@@ -121,7 +127,7 @@ fn identities_and_names_keep_people_apart() {
     let of = |provider: &Provider, sub: &str| {
         let token = claims(json!({"sub": sub, "oid": "o", "tid": "t"}));
         (
-            provider.identity(&token).stable,
+            provider.identities(&token).remove(0),
             provider.user_name(&token).unwrap(),
         )
     };
@@ -156,6 +162,13 @@ fn a_value_matches_only_as_a_whole() {
         ("1.10", json!("1.10"), true),
         ("12345678901234567890123", json!("12345678901234567890123"), true),
         ("true", json!(true), true),
+        ("True", json!(true), true),
+        ("TRUE", json!("true"), true),
+        ("True", json!("True"), true),
+        ("yes", json!(true), true),
+        ("False", json!(false), true),
+        ("False", json!(true), false),
+        ("'1*'", json!(12), false),
         ("true", json!("true"), true),
         ("admin", json!({"admin": false}), false),
     ] {
@@ -193,137 +206,4 @@ fn a_refusal_names_its_cause_and_nothing_of_the_rules() {
         let why = refusal(rule, token).unwrap();
         assert!(why.contains(cause) && !why.contains("secret"), "{why}");
     }
-}
-
-/// A test person who signs in several times, with different tokens.
-struct Anna {
-    provider: Arc<Provider>,
-    membership: Membership,
-}
-
-const NOW: u64 = 1000;
-
-impl Anna {
-    fn new() -> Anna {
-        let rules = "[{ claims: { groups: staff }, grants: { /photos: read } }, { claims: { groups: staff, amr: mfa }, grants: { /vault: read } },
-                      { claims: { groups: shop }, grants: { /shop: write } }]".replace('\n', "");
-        let provider = read(&format!(
-            "issuer: 'https://a.example', client_id: minfs, audiences: [minfs, scripts], rules: {rules}"
-        ))
-        .unwrap();
-        Anna {
-            provider,
-            membership: Membership::default(),
-        }
-    }
-
-    /// Signs in, and returns the tags of the new session. Passing `userinfo` simulates a sign-in to the console.
-    fn signs_in(&mut self, issued: u64, token: Value, userinfo: Option<Value>) -> Vec<String> {
-        let token: Claims = claims(json!({"sub": "1", "aud": "minfs", "iat": issued}))
-            .into_iter()
-            .chain(claims(token))
-            .collect();
-        let with_userinfo = userinfo.map(|more| claims(more).into_iter().chain(token.clone()).collect());
-        self.provider
-            .contact(&Proof { token, with_userinfo }, None, NOW)
-            .apply(&mut self.membership, NOW)
-    }
-
-    fn paths(&self, session: &[String]) -> String {
-        let grants = self
-            .membership
-            .grants_of(session.iter().map(String::as_str))
-            .to_vec();
-        Vec::from_iter(grants.into_iter().map(|grant| grant.path)).join(" ")
-    }
-}
-
-#[test]
-fn a_session_has_the_rights_of_its_own_token() {
-    let mut anna = Anna::new();
-    let weak = anna.signs_in(1, json!({"groups": ["staff"], "amr": ["pwd"]}), None);
-    let strong = anna.signs_in(2, json!({"groups": ["staff"], "amr": ["mfa"]}), Some(json!({})));
-    let later = anna.signs_in(3, json!({"groups": ["staff", "shop"]}), None);
-    assert_eq!(
-        [&weak, &strong, &later].map(|it| anna.paths(it)),
-        ["/photos", "/photos /vault", "/photos /shop"]
-    );
-    assert_eq!(
-        anna.membership.signed_in, 0,
-        "a thousand seconds are less than the precision"
-    );
-}
-
-#[test]
-fn a_lost_group_is_lost_in_each_session_and_no_old_token_brings_it_back() {
-    for groups in [json!(["shop"]), json!([]), json!(null)] {
-        let (mut anna, old) = (Anna::new(), json!({"groups": ["staff", "shop"], "amr": "mfa"}));
-        let sessions = [
-            anna.signs_in(1, old.clone(), None),
-            anna.signs_in(2, old.clone(), Some(json!({}))),
-        ];
-        anna.signs_in(5, json!({"groups": groups}), None);
-        let left = if groups == json!(["shop"]) { "/shop" } else { "" };
-        for issued in [1, 4, 5] {
-            let replayed = anna.signs_in(issued, old.clone(), None);
-            assert_eq!(
-                [&sessions[0], &sessions[1], &replayed].map(|it| anna.paths(it)),
-                [left; 3]
-            );
-        }
-        let back = anna.signs_in(6, old, None);
-        anna.signs_in(5, json!({"groups": groups}), None);
-        assert_eq!(anna.paths(&back), "/photos /shop /vault");
-    }
-}
-
-#[test]
-fn an_older_token_gives_nothing_to_somebody_whose_refusal_was_not_stored() {
-    let (mut anna, staff) = (Anna::new(), json!({"groups": ["staff"]}));
-    anna.signs_in(5, json!({}), None);
-    anna.membership = Membership::default();
-    assert!(anna.signs_in(4, staff.clone(), None).is_empty());
-    assert!(
-        !anna
-            .signs_in(4, json!({"sub": "2", "groups": ["staff"]}), None)
-            .is_empty()
-    );
-    assert!(!anna.signs_in(6, staff, None).is_empty());
-}
-
-#[test]
-fn a_token_takes_away_only_what_such_tokens_gave() {
-    let (mut anna, staff) = (Anna::new(), json!({"groups": ["staff"]}));
-    let console = anna.signs_in(1, json!({}), Some(staff.clone()));
-    let script = anna.signs_in(2, json!({"aud": ["other", "scripts"], "groups": ["staff"]}), None);
-    let program = anna.signs_in(3, staff.clone(), None);
-    anna.signs_in(4, json!({}), Some(staff));
-    assert_eq!(anna.paths(&program), "/photos");
-    assert!(anna.signs_in(5, json!({}), None).is_empty());
-    assert_eq!(
-        [&console, &script, &program].map(|it| anna.paths(it)),
-        ["/photos", "/photos", ""]
-    );
-    let for_scripts = json!({"aud": "scripts", "groups": ["staff"]});
-    assert!(anna.signs_in(4, for_scripts.clone(), None).is_empty());
-    assert!(!anna.signs_in(6, for_scripts, None).is_empty());
-    anna.signs_in(6, json!({}), Some(json!({})));
-    assert_eq!(anna.paths(&console), "");
-}
-
-#[test]
-fn a_provider_whose_clock_was_ahead_does_not_decide_for_long() {
-    let mut anna = Anna::new();
-    let session = anna.signs_in(NOW + 365 * 24 * 3600, json!({"groups": ["staff"]}), None);
-    anna.signs_in(NOW + 61, json!({}), None);
-    assert_eq!(anna.paths(&session), "");
-}
-
-#[test]
-fn a_changed_file_changes_the_sessions_at_the_next_contact() {
-    let mut anna = Anna::new();
-    let session = anna.signs_in(1, json!({"groups": ["staff", "shop"]}), None);
-    anna.provider = provider("https://a.example", "groups: shop");
-    anna.signs_in(2, json!({"groups": ["staff", "shop"]}), None);
-    assert_eq!(anna.paths(&session), "/a");
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::{Error, ErrorKind};
 use jsonwebtoken::{Algorithm, DecodingKey, DecodingKeyKind, Validation};
+use minfs_client::proto::sign_on::AHEAD;
 use ring::signature::{self as schemes, RsaPublicKeyComponents, UnparsedPublicKey};
 
-use crate::contact::AHEAD;
 use crate::provider::{Provider, ProviderMetadata};
 use crate::{Claims, Refusal, Result, text};
 

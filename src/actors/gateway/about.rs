@@ -90,6 +90,10 @@ about! {
     admin::ChangeUserRequest: it => it.change.as_ref().map_or(String::new(), |change| change.user.clone());
     admin::ListUsersRequest: _it => String::new();
     admin::AddKeyRequest: it => it.user.clone();
+    admin::FindUsersRequest: it => it.explain.clone();
+    admin::CheckKeyRequest: it => it.id.clone();
+    admin::SetSignOnRulesRequest: _it => String::new();
+    admin::SignInRequest: _it => String::new();
     admin::GetKeyRequest: it => it.id.clone();
     admin::GetBlockSizesRequest: _it => String::new();
     admin::LocateBlocksRequest: _it => String::new();

@@ -12,7 +12,7 @@ use minfs_state::domain::command::{Credential, Limit, Subject};
 use minfs_state::domain::state::Right;
 use minfs_state::encoding::grant_from_proto;
 use prost::Message;
-use tonic::codegen::http::HeaderMap;
+use tonic::codegen::http::{HeaderMap, HeaderValue};
 use tonic::metadata::MetadataMap;
 
 use super::call::header;
@@ -22,17 +22,20 @@ pub(super) struct ByPolicy {
     grants: Vec<(CleanPath, Right)>,
     /// The directory that contains the buckets, from the header [`BY_KEY`].
     buckets: Option<CleanPath>,
-    /// The grants to which the request is restricted, from the header [`WITHIN`].
-    within: Option<Vec<(CleanPath, Right)>>,
+    /// The grants or the session to which the request is restricted, from the header [`WITHIN`].
+    within: Option<Limit>,
     is_anonymous: bool,
     is_from_gateway: bool,
 }
 
 impl ByPolicy {
     /// Parses the headers of a request. A malformed grant is ignored, so it gives no rights.
-    pub fn of(headers: &HeaderMap, is_from_gateway: bool) -> Self {
+    ///
+    /// A session of single sign-on can have more rights than the sender's own credential. Unless `may_name_session` is
+    /// set, a request that names one gets no rights, also at the leader if this node forwards it.
+    pub fn of(headers: &mut HeaderMap, is_from_gateway: bool, may_name_session: bool) -> Self {
         let mut sent = HeaderMap::new();
-        for (name, value) in headers {
+        for (name, value) in &*headers {
             if [BY_POLICY, BY_KEY, WITHIN].contains(&name.as_str()) {
                 sent.append(name, value.clone());
             }
@@ -59,8 +62,21 @@ impl ByPolicy {
             });
         let within = sent.get_bin(WITHIN).map(|value| {
             let user = value.to_bytes().ok().and_then(|bytes| User::decode(bytes).ok());
-            let grants = user.into_iter().flat_map(|user| user.grants).take(MAX_GRANTS);
-            grants.filter_map(|grant| grant_from_proto(&grant).ok()).collect()
+            let User { name, grants, .. } = user.unwrap_or_default();
+            if name.is_empty() {
+                Limit::Within(
+                    grants
+                        .iter()
+                        .take(MAX_GRANTS)
+                        .filter_map(|grant| grant_from_proto(grant).ok())
+                        .collect(),
+                )
+            } else if may_name_session {
+                Limit::Session(name)
+            } else {
+                headers.insert(WITHIN, HeaderValue::from_static(""));
+                Limit::Within(Vec::new())
+            }
         });
         ByPolicy {
             within,
@@ -94,7 +110,7 @@ impl ByPolicy {
         }
         if let Subject::User(credential) = subject {
             credential.limits.extend(self.buckets.map(Limit::ByKey));
-            credential.limits.extend(self.within.map(Limit::Within));
+            credential.limits.extend(self.within);
         }
     }
 }

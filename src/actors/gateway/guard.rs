@@ -80,7 +80,10 @@ where
         let rule = rpc.map_or(Rule::User, rule_of);
         let claim = claim_of(&mut request, self.backend.settings.security.required);
         let is_from_gateway = matches!(claim, ClaimedIdentity::UserOfGateway(_)) && !needs_root(rule);
-        let by_policy = ByPolicy::of(request.headers(), is_from_gateway);
+        let is_from_server = matches!(claim, ClaimedIdentity::UserOfGateway(_))
+            || matches!(claim, ClaimedIdentity::User(_))
+                && request.headers().contains_key(metadata::FORWARDED);
+        let by_policy = ByPolicy::of(request.headers_mut(), is_from_gateway, is_from_server);
         let needs_state =
             matches!(claim, ClaimedIdentity::Token(..)) || needs_root(rule) && claim.may_lack_rights();
         if !needs_state {
@@ -101,9 +104,8 @@ where
         let (mut service, backend) = (std::mem::replace(&mut self.service, ready), self.backend.clone());
         let (deadline, address) = (request.extensions().get().copied(), Call::address_of(&request));
         Either::Right(Box::pin(async move {
-            match backend.verify(rule, claim, deadline, address).await {
-                Ok(mut requester) => {
-                    by_policy.apply_to(&mut requester.subject);
+            match backend.verify(rule, claim, by_policy, deadline, address).await {
+                Ok(requester) => {
                     request.extensions_mut().insert(requester);
                     service.call(request).await
                 }
@@ -339,11 +341,12 @@ impl Backend {
         &self,
         rule: Rule,
         claim: ClaimedIdentity,
+        by_policy: ByPolicy,
         deadline: Option<Deadline>,
         address: Option<IpAddr>,
     ) -> Result<Requester, Failure> {
         let call = Call::within(deadline.unwrap_or_else(|| Deadline::within(self.settings.request_timeout)));
-        let requester = match claim {
+        let mut requester = match claim {
             ClaimedIdentity::Token(text, by_server) => {
                 let subject = self
                     .verify_token(&call, &text, address.filter(|_| !by_server))
@@ -357,6 +360,7 @@ impl Backend {
             }
             claim => self.admit(rule, claim)?,
         };
+        by_policy.apply_to(&mut requester.subject);
         if needs_root(rule) {
             // Status calls skip the read permit, so that a node can report its status while there is no leader.
             if !matches!(rule, Rule::Status) {

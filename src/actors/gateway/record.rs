@@ -7,7 +7,7 @@ use minfs_daemon::record::{AuditEvent, Author, Recorder};
 use minfs_proto::ids::InodeId;
 use minfs_state::domain::access::rights::real_path;
 use minfs_state::domain::command::{
-    Applied, ClientOp, MountOp, Op, Outcome, Refusal, RefusalKind, Target, UserOp,
+    Applied, ClientOp, MountOp, Op, Outcome, Refusal, RefusalKind, Target, UpkeepOp, UserOp,
 };
 use minfs_state::storage::StateReader;
 use minfs_state::storage::tables::meter::ReadBudget;
@@ -97,6 +97,11 @@ pub(super) fn events_of(op: &Op, state: &StateReader) -> Vec<AuditEvent> {
             operation: "change_user".to_owned(),
             path: user.clone(),
             to: Some(format!("{change:?}")),
+        }],
+        Op::Upkeep(UpkeepOp::SetSignOnRules(rules)) => vec![AuditEvent {
+            operation: "set_sign_on_rules".to_owned(),
+            path: Vec::from_iter(rules.providers.iter().map(|it| &*it.name)).join(","),
+            to: None,
         }],
         _ => {
             let paths = Paths::of(state);

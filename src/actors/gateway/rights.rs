@@ -68,9 +68,9 @@ pub(super) fn rule_of(rpc: Rpc) -> Rule {
         // The handler checks that the session belongs to this user.
         Rpc::RenewSession => Rule::User,
         Rpc::LocatePatched => Rule::DataServer,
-        Rpc::ListSnapshots | Rpc::ListUsers => Rule::User,
+        Rpc::ListSnapshots | Rpc::ListUsers | Rpc::FindUsers => Rule::User,
         Rpc::ChangeUser | Rpc::AddKey | Rpc::SetPastReplicas => Rule::Change,
-        Rpc::GetKey => Rule::Gateway,
+        Rpc::GetKey | Rpc::CheckKey | Rpc::SetSignOnRules | Rpc::SignIn => Rule::Gateway,
         Rpc::GetNodeStatus | Rpc::ReportCondition | Rpc::GetMetrics | Rpc::GetBlockSizes => Rule::Status,
         Rpc::CheckFiles
         | Rpc::GetUpkeep

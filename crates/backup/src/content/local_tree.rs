@@ -98,7 +98,8 @@ impl LocalTree {
             .unwrap_or(Path::new("."));
         let below = if fills { &to } else { parent };
         remove_abandoned(below);
-        let (hidden, lock) = create_hidden(below).map_err(|error| Error::local(below, io::Error::from(error.kind())))?;
+        let (hidden, lock) =
+            create_hidden(below).map_err(|error| Error::local(below, io::Error::from(error.kind())))?;
         Ok(LocalTree {
             hidden,
             _lock: lock,
@@ -328,7 +329,10 @@ fn name_of<'p>(path: &'p str, attributes: &Attributes) -> (&'p str, OsString) {
 fn create_hidden(dir: &Path) -> io::Result<(TempDir, File)> {
     // Until the directory is locked, another extraction can take it for abandoned. Each does so at most once.
     loop {
-        let hidden = tempfile::Builder::new().prefix(HIDDEN).permissions(Permissions::from_mode(0o700)).tempdir_in(dir)?;
+        let hidden = tempfile::Builder::new()
+            .prefix(HIDDEN)
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir_in(dir)?;
         let lock = match File::open(hidden.path()) {
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
             opened => opened?,

@@ -106,7 +106,7 @@ impl Connect {
             timeout: connection.typed()?.timeout,
             ..profile_in(trial.path())
         };
-        tried.connect(environment).await?.1.users().await?;
+        tried.connect(environment).await?.1.page_of_users("", 0).await?;
 
         store(&dir, &token, &entrance).map_err(|error| local_failure(&dir, error))?;
         let bundle = ca_bundle::with_public_authorities(&entrance.ca);

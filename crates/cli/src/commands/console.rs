@@ -71,7 +71,7 @@ impl Console {
             .try_for_each(|it| it.check_console())
             .map_err(Failure::Usage)?;
         self.providers.check(client)?;
-        let keys = frontend::keys(client, "console", settings.sign_on.as_deref())?;
+        let keys = frontend::keys(client, "console")?;
         let (listener, address) = frontend::listen(&self.listen, addresses::S3 + PORT_OFFSET).await?;
         let record = frontend::record(self.record.as_deref())?;
         settings.record = record.clone();
@@ -80,27 +80,37 @@ impl Console {
                 "{address} takes requests without encryption: others on the network can read secrets and files"
             );
         }
+        let problems = Problems::default();
+        let sign_on = settings.sign_on.clone();
+        let review = async || {
+            let mut all = https.problems();
+            if let Some(sign_on) = &sign_on {
+                all.extend(sign_on.enforce(client).await);
+            }
+            let all = all
+                .iter()
+                .map(|it| printable(&format!("the console at {address}: {it}")));
+            for new in problems.set("files", all.collect()) {
+                log::warn!("{new}");
+            }
+        };
+        review().await;
         let line = format!("serving the console on {}://{address}/", tls.http_scheme());
         let stop = frontend::announce(out, &json!({"address": address.to_string()}), line)?;
         let console = minfs_console::Console::new(client.clone(), keys, settings);
-        let problems = Problems::default();
-        let condition = || {
-            let all = Vec::from_iter(
-                https
-                    .problems()
-                    .iter()
-                    .map(|it| printable(&format!("the console at {address}: {it}"))),
-            );
-            for new in problems.set("certificate", all.clone()) {
-                log::warn!("{new}");
-            }
-            Condition {
-                problems: all,
-                ..Condition::default()
+        let condition = || Condition {
+            problems: problems.all(),
+            ..Condition::default()
+        };
+        let reviewing = async {
+            loop {
+                tokio::time::sleep(super::startup::INTERVAL).await;
+                review().await;
             }
         };
         tokio::select! {
             () = console.serve(listener, stop) => {}
+            () = reviewing => {}
             never = async { client.start_reporting(condition).await.await } => match never {},
         }
         record.flush();

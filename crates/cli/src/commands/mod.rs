@@ -46,5 +46,6 @@ pub(crate) mod startup;
 pub(crate) mod stat;
 pub(crate) mod transfer;
 pub(crate) mod usage;
+mod user_rights;
 pub(crate) mod users;
 pub(crate) mod watch;

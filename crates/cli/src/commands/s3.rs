@@ -60,7 +60,7 @@ impl S3 {
         frontend::check_certificate(&startup.https).map_err(Failure::Usage)?;
         let client = &client.with_https(startup.https.clone());
         self.files.providers.check(client)?;
-        let keys = frontend::keys(client, "gateway", startup.sign_on.as_deref())?;
+        let keys = frontend::keys(client, "gateway")?;
         let (listener, address) = frontend::listen(&self.listen, addresses::S3).await?;
         let monitoring = monitoring::listen(self.monitoring_port, address).await;
         let monitoring = monitoring.map_err(|error| Failure::Local {

@@ -23,7 +23,7 @@ use crate::shared::frontend::{Buckets, GatewayFiles, named};
 use crate::shared::output::printable;
 
 /// The interval at which failed startup steps are retried.
-const INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const INTERVAL: Duration = Duration::from_secs(5);
 
 /// The loaded configuration files of an S3 gateway, and the startup work that is still to be done.
 #[derive(Debug)]
@@ -38,6 +38,8 @@ pub struct Startup {
     pub problems: Problems,
     /// The id of the gateway's own access key. That key takes precedence over a user's key with the same id.
     pub own_key: Option<String>,
+    /// Whether the cluster's rules of single sign-on are still to be deleted, because its only gateway has none.
+    pub turns_sign_on_off: bool,
     files: GatewayFiles,
     root: String,
     /// The buckets of `--bucket` that have not been created yet.
@@ -65,6 +67,7 @@ impl Startup {
             own_key: AccessKey::from_variables(VARIABLES)
                 .unwrap_or_default()
                 .map(|key| key.id),
+            turns_sign_on_off: false,
             files: files.clone(),
             root: root.to_owned(),
             buckets: buckets.names().into_iter().map(str::to_owned).collect(),
@@ -89,10 +92,7 @@ impl Startup {
             };
             set("certificate", self.https.problems());
             set("webhooks", self.webhooks.problems());
-            set(
-                "sign-on",
-                self.sign_on.iter().flat_map(|it| it.problems()).collect(),
-            );
+            set("sign-on", self.enforce_sign_on(client, say).await);
             let mut unmade = Vec::new();
             for name in std::mem::take(&mut self.buckets) {
                 if let Err(error) = minfs_s3::make_buckets(client, &self.root, &[&name]).await {
@@ -129,6 +129,29 @@ impl Startup {
             self.pending = Some(pending);
             Ok(())
         })
+    }
+
+    /// Puts the rules of `--sign-on` into force. Returns the problems of single sign-on.
+    async fn enforce_sign_on(&mut self, client: &Client, say: fn(&str)) -> Vec<String> {
+        if let Some(sign_on) = &self.sign_on {
+            return sign_on
+                .enforce(client)
+                .await
+                .into_iter()
+                .chain(sign_on.problems())
+                .collect();
+        }
+        if self.turns_sign_on_off
+            && let Ok(had_rules) = SignOn::turn_off(client).await
+        {
+            self.turns_sign_on_off = false;
+            if had_rules {
+                say(
+                    "single sign-on is off: its keys and links do not work until you start the server with --sign-on again",
+                );
+            }
+        }
+        Vec::new()
     }
 
     /// Repeats [`Startup::run`] while the gateway serves.

@@ -43,6 +43,9 @@ pub(crate) enum UserCommand {
         name: String,
     },
     /// Delete a user, with its rights, keys and tokens
+    ///
+    /// For a person of single sign-on, this also ends what she does as a shared user. No token that her provider has
+    /// issued up to now admits her again.
     Delete {
         /// The user's name
         name: String,
@@ -103,6 +106,11 @@ pub(crate) enum UserCommand {
         #[arg(long, value_name = "URL")]
         endpoint: Option<String>,
         /// The user's name
+        name: String,
+    },
+    /// Show what a user or a person of single sign-on may do now, and which grant or rule gives each right
+    Show {
+        /// The name of the user or the person
         name: String,
     },
     /// Show the keys of a user, each with its label and its last use
@@ -212,6 +220,7 @@ pub(crate) async fn run(client: &Client, out: &mut Output, command: UserCommand)
     let (name, change) = match command {
         UserCommand::Keys { name } => return keys(client, out, &name).await,
         UserCommand::Label { name, id, label } => (name, Change::LabelKey(admin::KeyLabel { id, label })),
+        UserCommand::Show { name } => return super::user_rights::show(client, out, &name).await,
         UserCommand::List => return list(client, out).await,
         UserCommand::Invite {
             to,
@@ -358,7 +367,7 @@ async fn list(client: &Client, out: &mut Output) -> Result<Exit, Failure> {
 }
 
 async fn keys(client: &Client, out: &mut Output, name: &str) -> Result<Exit, Failure> {
-    let found = client.users().await?.into_iter().find(|user| user.name == name);
+    let found = client.user(name).await?;
     let mut user = found.ok_or_else(|| {
         minfs_client::Error::NotFound(format!("there is no user {name}, or you may not see it"))
     })?;

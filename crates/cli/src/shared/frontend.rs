@@ -24,11 +24,7 @@ use super::output::Output;
 
 /// Returns the access keys that the server accepts: the keys of the cluster's users, and a key from the environment if
 /// one is set. `frontend` is the server's name in error messages.
-pub(crate) fn keys(
-    client: &Client,
-    frontend: &str,
-    sign_on: Option<&SignOn>,
-) -> Result<Arc<ClusterKeys>, Failure> {
+pub(crate) fn keys(client: &Client, frontend: &str) -> Result<Arc<ClusterKeys>, Failure> {
     let security = client.options().tls.mode();
     let of = |names| AccessKey::from_variables(names).map_err(Failure::Usage);
     let key = match (security, of(VARIABLES)) {
@@ -50,8 +46,7 @@ pub(crate) fn keys(
             "the {frontend} of an open cluster needs a key: set {access_key} and {secret} in the environment"
         )));
     }
-    let lifetimes = sign_on.map(SignOn::lifetimes).unwrap_or_default();
-    Ok(Arc::new(ClusterKeys::new(client, key).with_lifetimes(lifetimes)))
+    Ok(Arc::new(ClusterKeys::new(client, key)))
 }
 
 /// Binds the address given with `--listen`, and returns the listener and its actual address.

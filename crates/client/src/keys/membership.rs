@@ -1,9 +1,7 @@
-//! Stores a person's *membership*: which single sign-on rules matched the latest tokens from the identity provider, and
-//! when the person last signed in.
+//! A person's *membership*, in which release 0.6.0 records the sign-on rules that her latest tokens matched. The
+//! MetaServers read it for the keys of that release. MinFS does not write it; the functions that do are a released API.
 //!
-//! Every gateway needs this record, and it must disappear when the user is deleted. So it is stored as the secret of a
-//! hidden access key of the user. Keys are immutable, so each new version is a new key with the next number in its id.
-//! If two sign-ins write at the same time, only one of them can add that key.
+//! The record is the secret of a hidden access key of the user. Each version is a key with the next number in its id.
 //!
 //! A rule can also let people act as an existing user. The record of such a *shared* user contains a membership for
 //! each of those people.
@@ -16,15 +14,12 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use minfs_proto::admin::User;
 use minfs_proto::admin::user_change::Change;
 use minfs_proto::limits::{MAX_MEMBERSHIP_BYTES, MEMBERSHIP_KEY};
+pub use minfs_proto::sign_on::PERSON_GROUPS;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use crate::grants::Grants;
 use crate::{Client, Error, NewKey, Result};
-
-/// The first two group ids of a user that single sign-on has created: `nogroup`, which owns the user's files, and a
-/// marker. These values are stored, so they must not change.
-pub const PERSON_GROUPS: [u32; 2] = [65_534, u32::from_be_bytes(*b"oidc")];
 
 /// The number of digits with which key ids encode the version of a membership.
 pub(super) const VERSION_DIGITS: usize = 8;
@@ -98,6 +93,18 @@ fn versions_of(user: &User) -> impl Iterator<Item = (u32, &str)> {
 }
 
 impl Membership {
+    /// Decodes the secret of a hidden key.
+    #[doc(hidden)]
+    pub fn from_secret(secret: &str) -> Option<Membership> {
+        serde_json::from_slice(&BASE64.decode(secret).ok()?).ok()
+    }
+
+    /// Returns the id of the person with this identity, which consists of an issuer and a subject.
+    #[doc(hidden)]
+    pub fn person_id(identity: &str) -> String {
+        minfs_security::hex(&digest(&SHA256, identity.as_bytes()).as_ref()[..16])
+    }
+
     /// Returns the user `name` and the newest version of its membership, or `None` if the user does not exist. `client`
     /// must be a gateway that acts under its own identity.
     ///
@@ -106,7 +113,7 @@ impl Membership {
     pub async fn read(client: &Client, name: &str) -> Result<Option<(User, Membership)>> {
         let mut missed = None;
         loop {
-            let Some(user) = client.users().await?.into_iter().find(|user| user.name == name) else {
+            let Some(user) = client.user(name).await? else {
                 return Ok(None);
             };
             let Some((version, id)) = versions_of(&user).max() else {
@@ -119,10 +126,7 @@ impl Membership {
                 Err(Error::NotFound(_)) => String::new(),
                 found => found?.secret,
             };
-            let stored = BASE64
-                .decode(secret)
-                .ok()
-                .and_then(|json| serde_json::from_slice(&json).ok());
+            let stored = Membership::from_secret(&secret);
             return Ok(Some((
                 user,
                 Membership {

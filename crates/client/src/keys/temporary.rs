@@ -4,26 +4,19 @@
 //! [`Holder`], and its expiry time. Its secret is an HMAC of this id, keyed with the origin's secret, which users never
 //! see. Every gateway can therefore compute the secret, and deleting the origin revokes the temporary key.
 //!
-//! For a person who signed in through single sign-on, the id ends with the [`Rules`] that admitted the person. Such a
+//! For a person who signed in through single sign-on, the id ends with the name of her session. Such a
 //! key can also be *lasting*: it has no expiry time, and works as long as the person keeps signing in.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use minfs_proto::limits::is_membership_key;
+use minfs_proto::sign_on::{LASTING_PREFIX, ORIGIN_LENGTH, ORIGIN_PREFIX, is_lasting_origin};
+pub use minfs_proto::sign_on::{TAG_LENGTH, is_origin};
 
 use super::membership::VERSION_DIGITS;
 use crate::NewKey;
 
-/// The id prefix of the stored key (origin) from which a user's expiring temporary keys are derived. `OF_LASTING` is
-/// the prefix of a stored key from which a single non-expiring key is derived.
-const PREFIX: &str = "SSO";
-const OF_LASTING: &str = "SSK";
-
-/// The number of characters in the tag that identifies a single sign-on rule.
-pub const TAG_LENGTH: usize = 8;
-
-/// The length of an origin key's id. `EXPIRY` is the number of digits in the expiry time.
-const ORIGIN: usize = 21;
+/// The number of digits in the expiry time.
 const EXPIRY: usize = 10;
 
 /// Who has the secret of a temporary key.
@@ -48,11 +41,11 @@ pub struct TemporaryId<'i> {
     /// Whether this is a lasting key, which has no expiry time.
     pub is_lasting: bool,
     /// The suffix of the id that encodes the [`Rules`]. It is empty if the key has all rights of its user.
-    rules: &'i str,
+    pub(super) rules: &'i str,
 }
 
-/// The single sign-on rules that matched when a person signed in. They restrict the rights of the temporary key issued
-/// for that sign-in.
+/// The end of a key's id, which names its session. In a key of release 0.6.0, it lists the rules that matched when the
+/// person signed in. In a later key, both fields together are the id of a recorded sign-in.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rules {
     /// The oldest version of the person's [`Membership`](super::Membership) that is known to contain these rules.
@@ -61,10 +54,10 @@ pub struct Rules {
     pub tags: Vec<String>,
 }
 
-impl TemporaryId<'_> {
-    /// Returns the rules that restrict this key, or `None` if the key has all rights of its user.
-    pub fn rules(&self) -> Option<Rules> {
-        let (version, tags) = self.rules.split_at_checked(VERSION_DIGITS)?;
+impl Rules {
+    /// Splits the name of a session. Returns `None` if it is too short.
+    pub fn parse(session: &str) -> Option<Rules> {
+        let (version, tags) = session.split_at_checked(VERSION_DIGITS)?;
         let tags = tags
             .as_bytes()
             .chunks(TAG_LENGTH)
@@ -73,6 +66,13 @@ impl TemporaryId<'_> {
             version: version.parse().unwrap_or(0),
             tags: tags.collect(),
         })
+    }
+}
+
+impl TemporaryId<'_> {
+    /// Returns the rules that restrict this key, or `None` if the key has all rights of its user.
+    pub fn rules(&self) -> Option<Rules> {
+        Rules::parse(self.rules)
     }
 
     /// Returns the id of the non-expiring key with the same origin and rules, or `None` if this key has no rules.
@@ -90,14 +90,9 @@ pub struct TemporaryKey {
     pub expires: SystemTime,
 }
 
-/// Returns whether `id` names an origin key, which exists only to derive temporary keys from.
-pub fn is_origin(id: &str) -> bool {
-    id.len() == ORIGIN && id.starts_with(PREFIX)
-}
-
 /// Whether single sign-on has reserved this id for a key of its own.
 pub fn is_of_sign_on(id: &str) -> bool {
-    id.len() == ORIGIN && id.starts_with(OF_LASTING) || is_origin(id) || is_membership_key(id)
+    is_lasting_origin(id) || is_origin(id) || is_membership_key(id)
 }
 
 impl TemporaryKey {
@@ -105,7 +100,7 @@ impl TemporaryKey {
     /// store, and the derived key. Returns `None` if `session` has no rules.
     pub fn new_lasting(session: TemporaryId<'_>) -> Option<(NewKey, NewKey)> {
         let mut origin = Self::new_origin();
-        origin.id.replace_range(..PREFIX.len(), OF_LASTING);
+        origin.id.replace_range(..ORIGIN_PREFIX.len(), LASTING_PREFIX);
         let id = TemporaryId {
             origin: &origin.id,
             ..session
@@ -119,7 +114,10 @@ impl TemporaryKey {
     pub fn new_origin() -> NewKey {
         let NewKey { id, secret } = NewKey::draw();
         NewKey {
-            id: format!("{PREFIX}{}", &id[id.len() + PREFIX.len() - ORIGIN..]),
+            id: format!(
+                "{ORIGIN_PREFIX}{}",
+                &id[id.len() + ORIGIN_PREFIX.len() - ORIGIN_LENGTH..]
+            ),
             secret,
         }
     }
@@ -156,7 +154,7 @@ impl TemporaryKey {
     /// Decodes the id of a temporary key. Returns `None` if `id` is not such an id.
     pub fn parse(id: &str) -> Option<TemporaryId<'_>> {
         let (origin, rest) = id
-            .split_at_checked(ORIGIN)
+            .split_at_checked(ORIGIN_LENGTH)
             .filter(|(origin, _)| is_of_sign_on(origin))?;
         let ((letter, expiry), rules) = rest
             .split_at_checked(1 + EXPIRY)

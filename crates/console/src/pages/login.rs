@@ -4,7 +4,6 @@ use askama::Template;
 use http::{StatusCode, header};
 use minfs_client::keys::ScopedKey;
 
-use super::users::is_administrator;
 use crate::failure::Result;
 use crate::place::encode;
 use crate::response::{self, Response, redirect};
@@ -97,14 +96,16 @@ pub(crate) async fn by_link(request: &Request) -> Result<Response> {
 }
 
 pub(super) async fn sign_in(request: &Request, id: &str, key: &ScopedKey, next: &str) -> Result<Response> {
-    let mut users = request.console.files_of(key).client().users().await?;
-    if let (Some(scope), [own]) = (&key.scope, &mut users[..]) {
-        own.grants = scope.to_vec();
-    }
+    let visible = request
+        .console
+        .files_of(key)
+        .client()
+        .page_of_users("", 0)
+        .await?;
     let session = SessionCookie {
         key: id.to_owned(),
         until_ms: Time::now().0 + LIFETIME * 1000,
-        is_administrator: is_administrator(&users, &key.user),
+        is_administrator: visible.sees_all,
     };
     let mut response = redirect(own_view(next));
     set_cookie(

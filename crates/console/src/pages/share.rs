@@ -21,7 +21,7 @@ use crate::visit::{Request, Visit};
 
 const IN_URL: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 
-const MAX_LIFETIME_MS: i64 = 30 * 24 * 3_600_000;
+const MAX_LIFETIME_MS: i64 = minfs_sign_on::LINKS_LAST.as_millis() as i64;
 
 #[derive(Template)]
 #[template(path = "share.html")]

@@ -1,7 +1,7 @@
 //! The pages for users, their rights and their access keys. The MetaServers decide who may make each change.
 
 use askama::Template;
-use minfs_client::keys::TemporaryKey;
+use minfs_client::keys::{TemporaryKey, is_person};
 use minfs_client::proto::admin::user_change::Change;
 use minfs_client::proto::admin::{Grant, KeyInfo, NewUser, Right, User};
 use minfs_client::proto::limits::is_membership_key;
@@ -14,16 +14,8 @@ use crate::response::{Response, redirect};
 use crate::text::{Icon, Time, shown};
 use crate::visit::Visit;
 
-/// Infers from the visible `users` whether `name` is an administrator. Only administrators see other users. A cluster
-/// without authentication does not know the user at all, and allows everything.
-pub(crate) fn is_administrator(users: &[User], name: &str) -> bool {
-    let has_root = |user: &User| {
-        user.grants
-            .iter()
-            .any(|grant| grant.path == "/" && grant.right() == Right::Administer)
-    };
-    users.len() > 1 || users.iter().all(|user| user.name != name || has_root(user))
-}
+/// The number of users on a page.
+const PAGE: u32 = 200;
 
 struct Account {
     name: String,
@@ -33,6 +25,8 @@ struct Account {
     /// For each grant: the right, the path, and the query parameter for that path.
     grants: Vec<(String, String, String)>,
     keys: Vec<KeyInfo>,
+    /// Whether the rights come from the rules of single sign-on.
+    is_person: bool,
 }
 
 impl Account {
@@ -46,6 +40,7 @@ impl Account {
             )
         };
         Account {
+            is_person: is_person(&user),
             url: format!("{view}?user={}", encode(&user.name)),
             grants: user.grants.iter().map(grant).collect(),
             keys: user
@@ -64,6 +59,8 @@ impl Account {
 struct Users<'a> {
     token: &'a str,
     accounts: Vec<Account>,
+    /// The URL of the next page.
+    next: Option<String>,
 }
 
 #[derive(Template)]
@@ -102,13 +99,30 @@ pub(crate) async fn users(visit: &Visit) -> Result<Response> {
     if visit.params().has("user") {
         return user(visit, visit.params().get("user")).await;
     }
-    let users = visit.client().users().await?;
-    let accounts = users
+    let page = visit
+        .client()
+        .page_of_users(visit.params().get("after"), PAGE)
+        .await?;
+    let next = page
+        .users
+        .last()
+        .filter(|_| page.has_more)
+        .map(|last| format!("users?after={}", encode(&last.name)));
+    let accounts = page
+        .users
         .into_iter()
         .map(|user| Account::new(user, "users"))
         .collect();
     let token = visit.token();
-    visit.page("users", "Users", &Users { token, accounts })
+    visit.page(
+        "users",
+        "Users",
+        &Users {
+            token,
+            accounts,
+            next,
+        },
+    )
 }
 
 pub(crate) async fn keys(visit: &Visit) -> Result<Response> {
@@ -116,8 +130,8 @@ pub(crate) async fn keys(visit: &Visit) -> Result<Response> {
 }
 
 async fn user(visit: &Visit, name: &str) -> Result<Response> {
-    let (view, users) = (visit.request.view.as_str(), visit.client().users().await?);
-    let Some(user) = users.into_iter().find(|user| user.name == name) else {
+    let view = visit.request.view.as_str();
+    let Some(user) = visit.client().user(name.trim()).await? else {
         let advice = "Only administrators see other users. The key of an open cluster belongs to no user.";
         return Err(Failure::new(
             http::StatusCode::NOT_FOUND,
@@ -140,8 +154,8 @@ pub(crate) async fn change(visit: &Visit) -> Result<Response> {
     let (client, params, view) = (visit.client(), visit.params(), &visit.request.view);
     let account = params.typed("user", "the name of the user")?;
     let mut back = format!("{view}?user={}", encode(account));
-    // A single sign-on session has only some of its user's rights, so the MetaServers do not let it manage keys. The
-    // console manages the keys for it, with the gateway's rights.
+    // A single sign-on session has only some of its user's rights, so the MetaServers only let it add keys. The
+    // console labels and deletes them for it, with the gateway's rights.
     let session = TemporaryKey::parse(&visit.identity.key)
         .filter(|id| id.rules().is_some() && account == visit.identity.viewer.user);
     let as_gateway = visit.request.console.client().acting_for(GATEWAY_ITSELF);
@@ -187,7 +201,7 @@ pub(crate) async fn change(visit: &Visit) -> Result<Response> {
         "add-key" => {
             let key = match session.and_then(TemporaryKey::new_lasting) {
                 Some((origin, key)) => {
-                    as_gateway.import_key(account, &origin).await?;
+                    client.import_key(account, &origin).await?;
                     as_gateway.label_new_key(account, &origin.id, label).await?;
                     key
                 }
@@ -200,8 +214,7 @@ pub(crate) async fn change(visit: &Visit) -> Result<Response> {
             let back = &back;
             return visit.page(view, "New key", &Secret { account, key, back });
         }
-        // The MetaServers check an invitation's token themselves, and know nothing about the user's groups and sign-ins
-        // at the identity provider.
+        // The token in an invitation belongs to no session, and never expires.
         "invite" if session.is_some() => {
             return Err(Failure::invalid(
                 "an invitation would outlive your account at the provider: add a user for the mount, and invite that",

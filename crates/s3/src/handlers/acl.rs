@@ -287,7 +287,7 @@ pub(crate) async fn get_bucket_acl(
         .access
         .stored
         .acl;
-    let name = call.owners(bucket).await?.of_bucket();
+    let name = call.bucket_owner(bucket).await?;
     Ok(S3Response::new(GetBucketAclOutput {
         grants: Some(grants_of(acl, &name, &name)),
         owner: Some(owner(&name)),
@@ -301,7 +301,7 @@ pub(crate) async fn put_bucket_acl(
     let (input, bucket) = (request.input.access_control_policy, &request.input.bucket);
     let present = buckets::settings_of(&call.session, bucket).await?.access.stored;
     check_accepts_private(&present)?;
-    let owner = call.owners(bucket).await?.of_bucket();
+    let owner = call.bucket_owner(bucket).await?;
     let acl = for_bucket(resolved(call, acl_of(&request.headers, input, &owner)?, &owner).await?);
     // Skip the write if the ACL stays private. Many clients routinely set `private`, even for users who do not
     // administer the bucket, and that must not fail.
@@ -326,7 +326,10 @@ pub(crate) async fn get_object_acl(
     let (call, object) = authorizer
         .object(Action::GetObjectAcl, (bucket, key), version_id.as_deref())
         .await?;
-    let (owners, settings) = (call.owners(bucket).await?, call.session.bucket(bucket).await?);
+    let (owners, settings) = (
+        call.owners(bucket, [object.node.uid].into()).await?,
+        call.session.bucket(bucket).await?,
+    );
     let acl = settings
         .access
         .stored
@@ -349,7 +352,7 @@ pub(crate) async fn put_object_acl(
         .object(Action::PutObjectAcl, at, input.version_id.as_deref())
         .await?;
     let owner = call
-        .owners(at.0)
+        .owners(at.0, [object.node.uid].into())
         .await?
         .of_object(object.node.uid, &object.attributes);
     let acl = resolved(

@@ -275,7 +275,7 @@ impl InBucket<'_> {
     /// Fails if the request names an expected bucket owner who is not the actual owner.
     pub(crate) async fn check_owner(&self, call: &Call) -> S3Result<()> {
         match text_of(&self.authorizer.facts.headers, self.expected_owner) {
-            Some(name) if name != ANY_OWNER && name != call.owners(self.name).await?.of_bucket() => {
+            Some(name) if name != ANY_OWNER && name != call.bucket_owner(self.name).await? => {
                 Err(s3_error!(AccessDenied, "{name} is not the owner of the bucket"))
             }
             _ => Ok(()),

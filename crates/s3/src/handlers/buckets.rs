@@ -69,7 +69,7 @@ async fn is_as_wanted(call: &Call, bucket: &str, wanted: &AccessDocument, has_lo
         && stored.acl == wanted.acl
         && (wanted.ownership.is_none() || stored.ownership == wanted.ownership)
         && (present.has_object_lock || !has_lock)
-        && call.owners(bucket).await?.of_bucket() == call.session.user)
+        && call.bucket_owner(bucket).await? == call.session.user)
 }
 
 pub(crate) async fn create_bucket(

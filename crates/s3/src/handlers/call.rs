@@ -1,16 +1,15 @@
 //! The context that a handler gets in addition to its request.
 
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use http::{HeaderMap, header};
 use minfs_client::proto::metadata::ANONYMOUS;
-use minfs_security::Mode;
 
 use crate::handlers::fields::{text_of, url_encoded};
 use crate::memory::Reserved;
 use crate::settings::Settings;
 use crate::store::attributes::Attributes;
-use crate::store::known::Users;
 use crate::store::objects::Object;
 use crate::store::session::Session;
 use crate::store::settings::BucketSettings;
@@ -43,7 +42,7 @@ pub(crate) const ANY_OWNER: &str = "minfs";
 
 /// Resolves the user names of the owners of a bucket and of its objects.
 pub(crate) struct Owners {
-    users: Arc<Users>,
+    names: HashMap<u32, Option<String>>,
     bucket: Arc<BucketSettings>,
     /// If set, this user is reported as the owner of everything. That is needed in a cluster without authentication,
     /// which does not know the user of the gateway's access key.
@@ -56,7 +55,12 @@ impl Owners {
     }
 
     pub(crate) fn of_object(&self, uid: u32, attributes: &Attributes) -> String {
-        match &attributes.owner {
+        self.of(uid, attributes.owner.as_ref())
+    }
+
+    /// Returns the owner of an object whose attributes name the owner `stored`.
+    pub(crate) fn of(&self, uid: u32, stored: Option<&String>) -> String {
+        match stored {
             _ if !self.bucket.access.stored.has_acls() => self.of_bucket(),
             Some(name) => name.clone(),
             None => self.with_uid(uid),
@@ -64,7 +68,7 @@ impl Owners {
     }
 
     fn with_uid(&self, uid: u32) -> String {
-        let name = self.only.as_deref().or(self.users.with_uid(uid));
+        let name = self.only.as_deref().or_else(|| self.names.get(&uid)?.as_deref());
         name.map_or_else(|| uid.to_string(), str::to_owned)
     }
 }
@@ -81,32 +85,30 @@ impl Call {
         Some(self.session.user.as_str()).filter(|user| *user != ANONYMOUS)
     }
 
-    pub(crate) async fn owners(&self, bucket: &str) -> s3s::S3Result<Owners> {
-        let (bucket, mut users) = (
-            self.session.bucket(bucket).await?,
-            self.session.store.users().await?,
-        );
-        let is_unknown = |users: &Users| self.user().is_some_and(|user| !users.has(user));
-        // The user may have been created after the list of users was cached, so read the list again.
-        if is_unknown(&users) && self.session.client().options().tls.mode() != Mode::Off {
-            users = self.session.store.present_users().await?;
-        }
+    /// Returns the name of the owner of `bucket`.
+    pub(crate) async fn bucket_owner(&self, bucket: &str) -> s3s::S3Result<String> {
+        Ok(self.owners(bucket, BTreeSet::new()).await?.of_bucket())
+    }
+
+    /// Looks up the owners of `bucket`, and of its objects with these `uids`.
+    pub(crate) async fn owners(&self, bucket: &str, mut uids: BTreeSet<u32>) -> s3s::S3Result<Owners> {
+        let bucket = self.session.bucket(bucket).await?;
+        let store = &self.session.store;
+        uids.insert(bucket.uid);
+        let is_unknown = self.user().is_some() && !store.has_user(&self.session.user).await?;
         Ok(Owners {
-            only: is_unknown(&users).then(|| self.session.user.clone()),
-            users,
+            only: is_unknown.then(|| self.session.user.clone()),
+            names: store.names_of(uids).await?,
             bucket,
         })
     }
 
     /// Returns the first of `names` that is not the name of an existing user.
     pub(crate) async fn unknown_user(&self, names: Vec<String>) -> s3s::S3Result<Option<String>> {
-        if names.is_empty() {
-            return Ok(None);
-        }
-        let users = self.session.store.present_users().await?;
+        let users = self.session.store.existing_users(&names).await?;
         Ok(names
             .into_iter()
-            .find(|name| !users.has(name) && Some(name.as_str()) != self.user()))
+            .find(|name| !users.contains(name) && Some(name.as_str()) != self.user()))
     }
 
     /// Reserves memory for the list of an object's blocks and their extents.

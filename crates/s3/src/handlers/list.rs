@@ -54,7 +54,17 @@ async fn listed(
 ) -> S3Result<ListedPage> {
     let (found, next) = list::list(&call.session, bucket, wanted).await?;
     let owners = match with_owner {
-        true => Some(call.owners(bucket).await?),
+        true => Some(
+            call.owners(
+                bucket,
+                found
+                    .iter()
+                    .flat_map(|it| &it.node)
+                    .map(|node| node.uid)
+                    .collect(),
+            )
+            .await?,
+        ),
         false => None,
     };
     let (mut objects, mut prefixes) = (Vec::new(), Vec::new());

@@ -136,7 +136,7 @@ pub(crate) async fn list_parts(
     let (path, node, upload) =
         uploads::upload(&call.session, &input.bucket, &input.key, &input.upload_id).await?;
     let name = call
-        .owners(&input.bucket)
+        .owners(&input.bucket, [node.uid].into())
         .await?
         .of_object(node.uid, &upload.attributes);
     let after = input.part_number_marker.unwrap_or(0);
@@ -195,7 +195,8 @@ pub(crate) async fn list_multipart_uploads(
     );
     // Collect the first `most` entries in the order of key and upload id, plus one that shows whether the page is
     // truncated. The entry of a common prefix has an empty id and no upload.
-    let (mut page, owners) = (BTreeMap::new(), call.owners(&input.bucket).await?);
+    let mut page = BTreeMap::new();
+    call.session.bucket(&input.bucket).await?;
     let add = |upload: Upload, directory: Node| {
         let (id, began) = (directory.name, directory.version);
         let is_behind = after.as_ref().is_none_or(|after| match upload.key.cmp(after) {
@@ -217,7 +218,8 @@ pub(crate) async fn list_multipart_uploads(
                     upload.algorithm,
                     upload.checksum_type,
                     began,
-                    owners.of_object(directory.uid, &upload.attributes),
+                    directory.uid,
+                    upload.attributes.owner,
                 )),
             ),
         };
@@ -230,9 +232,14 @@ pub(crate) async fn list_multipart_uploads(
     let (next_key_marker, next_upload_id_marker) =
         page.keys().next_back().filter(|_| truncated).cloned().unzip();
     let (mut uploads, mut prefixes) = (Vec::new(), Vec::new());
+    let uids = page.values().flatten().map(|(.., uid, _)| *uid).collect();
+    let owners = call.owners(&input.bucket, uids).await?;
     for ((key, id), upload) in page {
         match upload {
-            Some(upload) => uploads.push(listed_upload(encoding.of(key), id, upload)),
+            Some((algorithm, checksum_type, began, uid, owner)) => {
+                let upload = (algorithm, checksum_type, began, owners.of(uid, owner.as_ref()));
+                uploads.push(listed_upload(encoding.of(key), id, upload));
+            }
             None => prefixes.push(key),
         }
     }

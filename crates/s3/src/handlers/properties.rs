@@ -90,11 +90,11 @@ pub(crate) async fn new_object(
     let (stored, mut acl) = (&settings.access.stored, acl.unwrap_or_default());
     let mut owner = call.session.user.clone();
     if stored.ownership == Some(Ownership::BucketOwnerPreferred) && is_for_owner {
-        (owner, acl) = (call.owners(bucket).await?.of_bucket(), Acl::default());
+        (owner, acl) = (call.bucket_owner(bucket).await?, Acl::default());
     }
     attributes.acl = for_object(&call, stored, (bucket, key), resolved(&call, acl, &owner).await?).await?;
     // Store the owner's name explicitly, because a file keeps its uid when another user overwrites it.
-    if call.user().is_none() || call.session.store.users().await?.are_several() {
+    if call.user().is_none() || call.session.store.has_several_users().await? {
         attributes.owner = Some(owner);
     }
     Ok((call, attributes, lock))

@@ -40,7 +40,8 @@ pub(crate) async fn list_object_versions(
     let mut metadata = ListedMetadata::new(&authorizer, call, &input.bucket, &mut wanted).await?;
     let (page, next) =
         versions::page_of_versions(&call.session, &input.bucket, wanted.clone(), behind).await?;
-    let owners = call.owners(&input.bucket).await?;
+    let uids = page.iter().flat_map(|it| &it.node).map(|node| node.uid).collect();
+    let owners = call.owners(&input.bucket, uids).await?;
     // After a full page, the next page starts after the last entry. After a page that hit the time limit, it starts
     // after the last key that was scanned, even if that key was not listed.
     let last = page.last().filter(|last| {

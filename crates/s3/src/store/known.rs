@@ -1,15 +1,14 @@
-//! The gateway's cache of bucket settings and users, which saves most requests a call to the MetaServers.
+//! The gateway's cache of bucket settings, which saves most requests a call to the MetaServers.
 //!
 //! Invariant: a change made through this gateway applies to every request that begins afterwards. Any other change
 //! applies after at most [`KNOWN_FOR`].
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use minfs_client::Node;
 use minfs_client::grants::Grants;
-use minfs_client::proto::admin::User;
 
 use crate::store::settings::{BucketSettings, bucket_attributes};
 
@@ -94,38 +93,5 @@ impl KnownBuckets {
     pub(super) fn forget(&mut self, bucket: &str) {
         self.by_name.remove(bucket);
         self.changes += 1;
-    }
-}
-
-/// The users of the cluster.
-pub(crate) struct Users {
-    since: Instant,
-    names: HashSet<String>,
-    by_uid: BTreeMap<u32, String>,
-}
-
-impl Users {
-    pub(super) fn new(users: Vec<User>) -> Self {
-        Self {
-            since: Instant::now(),
-            names: users.iter().map(|user| user.name.clone()).collect(),
-            by_uid: users.into_iter().map(|user| (user.uid, user.name)).collect(),
-        }
-    }
-
-    pub(super) fn is_fresh(&self) -> bool {
-        self.since.elapsed() < KNOWN_FOR
-    }
-
-    pub(crate) fn has(&self, name: &str) -> bool {
-        self.names.contains(name)
-    }
-
-    pub(crate) fn are_several(&self) -> bool {
-        self.names.len() > 1
-    }
-
-    pub(crate) fn with_uid(&self, uid: u32) -> Option<&str> {
-        self.by_uid.get(&uid).map(String::as_str)
     }
 }

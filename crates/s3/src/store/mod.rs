@@ -61,5 +61,6 @@ pub(crate) mod sealed;
 pub(crate) mod session;
 pub(crate) mod settings;
 pub(crate) mod uploads;
+mod users;
 pub(crate) mod versions;
 pub(crate) mod write;

@@ -13,8 +13,9 @@ use minfs_client::{Client, Error, Kind, Node, Operation, Reason, Target};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::store::error::{Result, StoreError};
-use crate::store::known::{KnownBuckets, Users, needed_of};
+use crate::store::known::{KnownBuckets, needed_of};
 use crate::store::settings::BucketSettings;
+use crate::store::users::KnownUsers;
 
 /// The maximum number of attempts when concurrent requests change the same objects or directories.
 pub(crate) const TRIES: usize = 8;
@@ -40,7 +41,7 @@ pub(crate) struct Store {
     /// rights use one client, so their requests can be batched.
     granted: Mutex<HashMap<(String, Scope, ByPolicy), Arc<Files>>>,
     buckets: Mutex<KnownBuckets>,
-    known_users: Mutex<Option<Arc<Users>>>,
+    pub(super) known_users: Mutex<KnownUsers>,
     /// Limits the number of concurrent copies that transfer content.
     copies: Semaphore,
     /// Whether the client has the rights of a gateway, and can therefore act for users.
@@ -153,22 +154,6 @@ impl Store {
         let (settings, bytes) = needed_of(self.own_session().bucket_node(bucket).await?);
         lock(&self.buckets).add(bucket, &asked, settings.clone(), bytes);
         Ok(settings)
-    }
-
-    /// Returns the users of the cluster. They come from the cache, and may be up to `KNOWN_FOR` old.
-    pub(crate) async fn users(self: &Arc<Self>) -> Result<Arc<Users>> {
-        let known = lock(&self.known_users).clone();
-        match known.filter(|users| users.is_fresh()) {
-            Some(users) => Ok(users),
-            None => self.present_users().await,
-        }
-    }
-
-    /// Fetches the current users from the MetaServers, and updates the cache.
-    pub(crate) async fn present_users(self: &Arc<Self>) -> Result<Arc<Users>> {
-        let users = Arc::new(Users::new(self.own_session().client().users().await?));
-        *lock(&self.known_users) = Some(users.clone());
-        Ok(users)
     }
 }
 

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use minfs_client::proto::admin::Right;
+use minfs_client::proto::admin::{FindUsersRequest, Right};
 use minfs_client::proto::metadata::ANONYMOUS;
 use minfs_client::proto::object_keys::{MAX_KEY_BYTES, UPLOADS};
 use minfs_client::proto::v1::{Delete, DeleteForever, Target};
@@ -128,16 +128,11 @@ pub(crate) fn part_number(part: i32) -> Result<String> {
 /// Returns the paths at which the user has at least `right`. Returns `None` if the cluster does not know the user. Such
 /// a cluster either has no authentication, or refuses all of the user's requests.
 async fn granted(session: &Session, right: Right) -> Result<Option<Vec<String>>> {
-    let users = session.client().users().await?;
-    let user = users.into_iter().find(|user| user.name == session.user);
+    let user = session.client().user(&session.user).await?;
     if user.is_none() && session.user != ANONYMOUS {
         return Ok(None);
     }
-    let of_user = || user.map(|user| user.grants).unwrap_or_default();
-    let own = session
-        .scope
-        .as_ref()
-        .map_or_else(of_user, |scope| scope.to_vec());
+    let own = user.map(|user| user.grants).unwrap_or_default();
     let all = own
         .into_iter()
         .map(|grant| (grant.path.clone(), grant.right()))
@@ -333,12 +328,11 @@ pub(crate) async fn for_each_upload(
     mut visit: impl FnMut(Upload, Node),
 ) -> Result<()> {
     let top = session.bucket_path(bucket);
-    let users = session.client().users().await?;
-    let granted = users
-        .into_iter()
-        .flat_map(|user| user.grants)
-        .map(|grant| grant.path);
-    let mut places: BTreeSet<String> = granted.filter(|path| Path::new(path).starts_with(&top)).collect();
+    let request = FindUsersRequest {
+        below: top.clone(),
+        ..FindUsersRequest::default()
+    };
+    let mut places = BTreeSet::from_iter(session.client().find_users(request).await?.granted_paths);
     places.insert(top);
     for place in &places {
         let directory = format!("{place}/{UPLOADS}");

@@ -184,3 +184,7 @@ pub const WITH_PUNCTUATED_KEY_IDS: u32 = 17;
 /// A multipart object is not rewritten. The operation `Align` makes it readable for old clients. Neither
 /// changes the mtime of the directory.
 pub const WITH_ALIGNMENT: u32 = 17;
+/// Users are found through indexes, and the keys of single sign-on do not count toward a user's limit.
+pub const WITH_USER_INDEXES: u32 = 17;
+/// The state has the rules, the people and the sign-ins of single sign-on, and computes people's rights from them.
+pub const WITH_SIGN_ON: u32 = 17;

@@ -2,16 +2,19 @@
 //! over LMDB.
 
 use std::ops::{Deref, Range, RangeInclusive};
+use std::sync::Arc;
 
 use minfs_leases::Need;
 use minfs_leases::records::{Key, Store, StoreMut};
+use minfs_proto::admin::SignOnRules;
 use minfs_proto::ids::{BlockId, InodeId, PATCHED_FROM, ServerId};
+use minfs_proto::raft::{PersonRecord, SignInRecord};
 
 use crate::domain::command::{Applied, Refusal, RequestId};
 pub use crate::domain::state::ExpiryKey;
 use crate::domain::state::{
-    ChecksumPage, Counters, DataServer, Directory, Entry, Extent, Garbage, Hold, Names, PastEntry, Piece,
-    Session, SessionId, Snapshot, Stamp, UsedRun, User,
+    ChecksumPage, Counters, DataServer, Directory, Entry, Extent, Garbage, Hold, Index, Names, PastEntry,
+    Piece, RuleSet, Session, SessionId, Snapshot, Stamp, UsedRun, User,
 };
 
 /// A request with an id, and its answer.
@@ -156,6 +159,15 @@ pub trait ReadTables {
     fn user(&self, name: &str) -> Result<Option<User>, Self::Error>;
     /// All users, in the byte order of their names.
     fn users(&self) -> Result<Vec<User>, Self::Error>;
+    /// Returns up to `limit` entries of `index` whose keys begin with `prefix`, as keys and values in the order of the keys.
+    fn indexed(&self, index: Index, prefix: &str, limit: usize)
+    -> Result<Vec<(String, String)>, Self::Error>;
+    /// Returns rules of single sign-on, or `None` if no gateway has stored any yet.
+    fn sign_on_rules(&self, set: RuleSet) -> Result<Option<Arc<SignOnRules>>, Self::Error>;
+    /// Returns a person of single sign-on.
+    fn person(&self, id: &str) -> Result<Option<PersonRecord>, Self::Error>;
+    /// Returns a sign-in of a person.
+    fn sign_in(&self, id: &str) -> Result<Option<SignInRecord>, Self::Error>;
     /// Returns the session with this id, even if it has ended and waits for removal.
     fn session(&self, id: SessionId) -> Result<Option<Session>, Self::Error>;
     /// All sessions, in the order of their numbers.
@@ -295,10 +307,18 @@ pub trait Tables: ReadTables {
     fn remove_forward(&mut self, stamp: Stamp, inode: InodeId) -> Result<(), Self::Error>;
     /// Writes an encoded lease record, or removes it if `value` is `None`.
     fn set_lease_record(&mut self, key: Key, value: Option<&[u8]>) -> Result<(), Self::Error>;
-    /// Writes the record of a user.
+    /// Writes the record of a user. This does not update the indexes.
     fn put_user(&mut self, user: &User) -> Result<(), Self::Error>;
     /// Removes the record of a user.
     fn remove_user(&mut self, name: &str) -> Result<(), Self::Error>;
+    /// Writes an entry of `index`, or removes it if `value` is `None`.
+    fn set_indexed(&mut self, index: Index, key: &str, value: Option<&str>) -> Result<(), Self::Error>;
+    /// Writes rules of single sign-on.
+    fn put_sign_on_rules(&mut self, set: RuleSet, rules: &SignOnRules) -> Result<(), Self::Error>;
+    /// Writes the record of a person.
+    fn put_person(&mut self, person: &PersonRecord) -> Result<(), Self::Error>;
+    /// Writes the record of a sign-in, or removes it if `record` is `None`.
+    fn set_sign_in(&mut self, id: &str, record: Option<&SignInRecord>) -> Result<(), Self::Error>;
     /// Records a request and its answer.
     fn put_request(&mut self, id: &RequestId, request: &RequestRecord) -> Result<(), Self::Error>;
     /// Removes the record of a request.

@@ -20,6 +20,7 @@ use crate::domain::formats::*;
 pub fn format_of(command: &Command) -> u32 {
     let of_subject = match &command.caller.subject {
         Subject::Anyone => OLDEST_FORMAT,
+        Subject::User(own) if own.limits.iter().any(|it| matches!(it, Limit::Session(_))) => WITH_SIGN_ON,
         Subject::User(own) if own.limits.iter().any(|it| matches!(it, Limit::Within(_))) => {
             WITH_SESSION_LIMITS
         }
@@ -87,6 +88,7 @@ fn format_of_upkeep_op(op: &UpkeepOp) -> u32 {
         UpkeepOp::PlaceBlocks { .. } => WITH_PLACE_BLOCKS,
         UpkeepOp::ReviewWrites { .. } => WITH_QUOTA_RESERVATIONS,
         UpkeepOp::ExpireEarly { .. } => WITH_EARLY_EXPIRY,
+        UpkeepOp::SetSignOnRules(_) | UpkeepOp::RecordToken(_) => WITH_SIGN_ON,
         UpkeepOp::NoteKeyUses { .. } => WITH_KEY_LABELS,
         UpkeepOp::ResealKey { .. } => WITH_RESEALED_KEYS,
         UpkeepOp::RecordDelivery { .. } => WITH_INLINE_CONTENT,

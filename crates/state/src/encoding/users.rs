@@ -110,6 +110,7 @@ pub(super) fn subject_to_proto(subject: &Subject) -> Option<raft::Subject> {
     let limit = |limit: &Limit| {
         let limit = match limit {
             Limit::Below(path) => limit::Limit::Below(path.to_string()),
+            Limit::Session(session) => limit::Limit::Session(session.clone()),
             Limit::ReadOnly => limit::Limit::ReadOnly(true),
             Limit::Until(ms) => limit::Limit::UntilMs(*ms),
             Limit::ByKey(path) => limit::Limit::ByKey(path.to_string()),
@@ -162,6 +163,7 @@ pub(super) fn subject_from_proto(subject: Option<raft::Subject>) -> Result<Subje
     }
     let limit = |found: raft::Limit| match found.limit {
         Some(limit::Limit::Below(below)) => Ok(Limit::Below(path(&below)?)),
+        Some(limit::Limit::Session(session)) => Ok(Limit::Session(session)),
         Some(limit::Limit::ReadOnly(_)) => Ok(Limit::ReadOnly),
         Some(limit::Limit::UntilMs(ms)) => Ok(Limit::Until(ms)),
         Some(limit::Limit::ByKey(root)) => Ok(Limit::ByKey(path(&root)?)),

@@ -40,10 +40,13 @@ mod check_stop;
 mod data_servers;
 mod encryption;
 mod erasure;
+mod find_users;
 mod lost_blocks;
+mod memberships;
 mod mounts;
 mod past_replicas;
 mod read_state;
+mod sign_on;
 mod upkeep;
 mod users;
 
@@ -136,7 +139,8 @@ impl AdminService for OperatorService {
         request: Request<ListUsersRequest>,
     ) -> Result<Response<ListUsersResponse>, Status> {
         let (call, _) = self.0.accept(request);
-        self.0.respond(&call, users::list_users(&self.0, &call).await)
+        self.0
+            .respond(&call, find_users::list_users(&self.0, &call).await)
     }
 
     async fn add_key(&self, request: Request<AddKeyRequest>) -> Result<Response<AddKeyResponse>, Status> {
@@ -145,6 +149,34 @@ impl AdminService for OperatorService {
 
     async fn get_key(&self, request: Request<GetKeyRequest>) -> Result<Response<GetKeyResponse>, Status> {
         self.0.dispatch(request, users::get_key).await
+    }
+
+    async fn find_users(
+        &self,
+        request: Request<admin::FindUsersRequest>,
+    ) -> Result<Response<admin::FindUsersResponse>, Status> {
+        self.0.dispatch(request, find_users::find_users).await
+    }
+
+    async fn check_key(
+        &self,
+        request: Request<admin::CheckKeyRequest>,
+    ) -> Result<Response<admin::CheckKeyResponse>, Status> {
+        self.0.dispatch(request, sign_on::check_key).await
+    }
+
+    async fn set_sign_on_rules(
+        &self,
+        request: Request<admin::SetSignOnRulesRequest>,
+    ) -> Result<Response<admin::SetSignOnRulesResponse>, Status> {
+        self.0.dispatch(request, sign_on::set_sign_on_rules).await
+    }
+
+    async fn sign_in(
+        &self,
+        request: Request<admin::SignInRequest>,
+    ) -> Result<Response<admin::SignInResponse>, Status> {
+        self.0.dispatch(request, sign_on::sign_in).await
     }
 
     async fn get_block_sizes(

@@ -270,6 +270,15 @@ impl Secured {
                 secret: SECRET.into(),
             })),
             Rpc::GetKey => ask!(admin.get_key(GetKeyRequest { id: "K1".into() })),
+            Rpc::FindUsers => ask!(admin.find_users(minfs_proto::admin::FindUsersRequest::default())),
+            Rpc::CheckKey => ask!(admin.check_key(minfs_proto::admin::CheckKeyRequest {
+                id: "K1".into(),
+                session: String::new()
+            })),
+            Rpc::SetSignOnRules => {
+                ask!(admin.set_sign_on_rules(minfs_proto::admin::SetSignOnRulesRequest::default()))
+            }
+            Rpc::SignIn => ask!(admin.sign_in(minfs_proto::admin::SignInRequest::default())),
             Rpc::OfferBlocks => {
                 let offer = minfs_proto::admin::OfferBlocksRequest {
                     data_server: "ds-1".into(),

@@ -50,7 +50,7 @@ async fn has_secret(client: &Client, user: &str, key: &NewKey, is_lost: &mut boo
         return Ok(false);
     }
     let compared = compare(&client.with_timeout(DECRYPTS_WITHIN), user, key).await;
-    *is_lost = matches!(compared, Err(Error::Unavailable(_))) && client.users().await.is_ok();
+    *is_lost = matches!(compared, Err(Error::Unavailable(_))) && client.page_of_users("", 0).await.is_ok();
     compared.or_else(|error| is_lost.then_some(false).ok_or(error))
 }
 
@@ -69,7 +69,7 @@ async fn compare(client: &Client, user: &str, key: &NewKey) -> Result<bool, Erro
     };
     match Client::connect(Source::Servers(client.addresses()), options)
         .await?
-        .users()
+        .page_of_users("", 0)
         .await
     {
         Err(Error::Denied(_)) => Ok(false),

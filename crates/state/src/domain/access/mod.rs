@@ -3,6 +3,14 @@
 //!
 //! - [`rights`]: checks whether a request may see, read or change a path. Begin here.
 //! - [`users`]: the commands that change users, their grants and their access keys.
+//! - [`indexes`]: finds users without reading all of them.
+//! - [`people`]: computes what the rules of single sign-on give to a person.
+//! - [`admission`]: decides whether a token may begin a sign-in.
+//! - [`sign_ins`]: the commands that record rules, tokens and revocations.
 
+pub mod admission;
+pub mod indexes;
+pub mod people;
 pub mod rights;
+pub mod sign_ins;
 pub mod users;

@@ -18,6 +18,7 @@ use minfs_proto::ids::InodeId;
 use minfs_proto::metadata::ANONYMOUS;
 use minfs_proto::path::CleanPath;
 
+use super::people;
 use crate::domain::command::{Credential, Limit, Refusal, Subject, Target};
 use crate::domain::formats::WITH_USERS;
 use crate::domain::state::{Entry, HIDDEN, Right, User};
@@ -60,6 +61,8 @@ struct Granted {
     own: Option<Access>,
     /// The directory that contains the buckets, if the request comes from an S3 gateway. See [`Limit::ByKey`].
     buckets: Option<CleanPath>,
+    /// The session of single sign-on to which the request belongs.
+    session: Option<String>,
 }
 
 /// How much of a file or directory is visible to a request.
@@ -135,13 +138,29 @@ impl Access {
         {
             return refused(format!("the key {id} of {name} was deleted"));
         }
+        let session = limits.iter().find_map(|limit| match limit {
+            Limit::Session(session) => Some(session),
+            _ => None,
+        });
+        let standing = match session {
+            Some(session) => Some(people::of_session(tables, &user, session)?),
+            None => people::of_user(tables, &user)?,
+        };
+        if let Some(standing) = standing {
+            if standing.has_ended() {
+                return refused(format!(
+                    "no rule of single sign-on admits this person as {name} any more"
+                ));
+            }
+            user.grants = standing.grants(&user);
+        }
         let mut buckets = None;
         for limit in limits {
             match limit {
                 Limit::Until(until_ms) if now_ms >= *until_ms => {
                     return refused(format!("the token of {name} has expired"));
                 }
-                Limit::Until(_) => {}
+                Limit::Until(_) | Limit::Session(_) => {}
                 Limit::ReadOnly => user.grants.values_mut().for_each(|right| *right = Right::Read),
                 Limit::Below(path) => intersect(&mut user, &[(path.clone(), Right::Administer)]),
                 Limit::ByKey(root) => buckets = Some(root),
@@ -156,6 +175,7 @@ impl Access {
                 in_person,
                 own,
                 buckets,
+                session: session.cloned(),
             })))
         };
         let own = (!by_policy.is_empty()).then(|| access(user.clone(), None));
@@ -200,6 +220,22 @@ impl Access {
     pub(crate) fn added_user(&self) -> Option<&str> {
         match &self.0 {
             Scope::Granted(granted) => Some(granted.user.name.as_str()).filter(|name| *name != ADMIN),
+            Scope::Everything | Scope::Rewrites => None,
+        }
+    }
+
+    /// Returns the calling user, with the rights of this request as its grants.
+    pub fn user(&self) -> Option<&User> {
+        match &self.0 {
+            Scope::Granted(granted) => granted.own.as_ref().map_or(Some(&granted.user), Access::user),
+            Scope::Everything | Scope::Rewrites => None,
+        }
+    }
+
+    /// Returns the caller's session of single sign-on, if the caller acts as the user `name`.
+    pub(super) fn session_of(&self, name: &str) -> Option<&str> {
+        match &self.0 {
+            Scope::Granted(granted) => granted.session.as_deref().filter(|_| self.is_by(name)),
             Scope::Everything | Scope::Rewrites => None,
         }
     }
@@ -484,7 +520,7 @@ pub fn user<T: ReadTables>(tables: &T, name: &str) -> Result<Option<User>, T::Er
 }
 
 /// Returns whether `path` equals `above` or lies below it. Both paths must be normalized.
-pub(super) fn is_below(path: &str, above: &str) -> bool {
+pub fn is_below(path: &str, above: &str) -> bool {
     let rest = path.strip_prefix(above.trim_end_matches('/'));
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }

@@ -6,20 +6,22 @@
 use minfs_proto::limits::{MAX_GRANTS, MAX_GROUPS, MAX_KEYS, check_user_name, is_membership_key};
 use minfs_proto::path::CleanPath;
 use minfs_proto::refusals;
+use minfs_proto::sign_on::{is_lasting_origin, is_origin};
 
+use super::indexes::{holder_of, next_uid, replace_user, users_in};
 use super::rights::{Access, first_user, is_below, user};
+use super::{people, sign_ins};
 use crate::domain::command::{Applied, Outcome, Refusal, UserChange, UserOp};
-use crate::domain::formats::{WITH_FLUSH_BEFORE_RIGHTS, WITH_SESSION_LIMITS, WITH_UNIQUE_KEY_IDS};
-use crate::domain::state::{Key, Right, User};
+use crate::domain::formats::{
+    WITH_FLUSH_BEFORE_RIGHTS, WITH_SESSION_LIMITS, WITH_SIGN_ON, WITH_UNIQUE_KEY_IDS, WITH_USER_INDEXES,
+};
+use crate::domain::state::{Index, Key, Right, User};
 use crate::domain::tables::{ReadTables, Tables};
 
-/// The number of extra keys that a user may have for single sign-on, which stores the user's group membership as a key.
+/// The number of extra keys that a user may have for gateways of release 0.6.0, which store a group membership as a key.
 /// Several versions of that key can exist at once: a new one is stored before the old one is deleted, and sign-ins may
 /// overlap.
 const MEMBERSHIP_VERSIONS: usize = 4;
-
-/// The lowest uid that is assigned to a user who is created without an explicit uid.
-const FIRST_UID: u32 = 1000;
 
 /// Stores the record of the initial user `admin`. Afterwards `admin` can be changed like any other user.
 pub(crate) fn begin<T: Tables>(tables: &mut T) -> Result<(), T::Error> {
@@ -43,7 +45,11 @@ pub(crate) fn change<T: Tables>(
     if let UserChange::Add { uid, groups } = change {
         return add(tables, name, found.as_ref(), *uid, groups);
     }
-    let Some(mut user) = found else {
+    let revokes = *change == UserChange::Delete && tables.counters()?.format >= WITH_SIGN_ON;
+    let Some(mut user) = found.clone() else {
+        if revokes && sign_ins::revoke(tables, now_ms, name, None)? {
+            return Ok(Ok(Outcome::Changed));
+        }
         return Ok(Err(Refusal::not_found(format!("there is no user {name}"))));
     };
     if administers(&user) && !is_kept(&user, change) && !others_administer(tables, name)? {
@@ -52,38 +58,51 @@ pub(crate) fn change<T: Tables>(
     // A signed request names only the id of its key and not the user, so key ids must be unique across all users.
     if let UserChange::AddKey { id, .. } = change
         && tables.counters()?.format >= WITH_UNIQUE_KEY_IDS
-        && tables
-            .users()?
-            .iter()
-            .flat_map(|user| &user.keys)
-            .any(|key| key.id == *id)
+        && holder_of(tables, id)?.is_some()
     {
         return Ok(Err(Refusal::already_exists(format!("key already exists: {id}"))));
     }
-    // Single sign-on may exceed the key limit. Otherwise a user with the maximum number of keys could neither sign in
-    // nor be removed from a group.
-    let is_of_sign_on = matches!(change, UserChange::AddKey { id, .. } if is_membership_key(id));
-    let max_keys = match is_of_sign_on && tables.counters()?.format >= WITH_SESSION_LIMITS {
-        true => MAX_KEYS + MEMBERSHIP_VERSIONS,
-        false => MAX_KEYS,
-    };
+    let max_keys = max_keys(tables.counters()?.format, &user, change);
     if let Err(refusal) = edit(&mut user, now_ms, change, max_keys) {
         return Ok(Err(refusal));
     }
+    let grants = people::grants_of(tables, &user)?;
     let at_stake = match change {
         _ if takes_nothing(tables, op)? => Vec::new(),
         UserChange::Grant { path, .. } | UserChange::Revoke { path } => vec![path.as_str()],
-        UserChange::Delete | UserChange::DeleteKey { .. } => user.grants.keys().map(String::as_str).collect(),
+        UserChange::Delete | UserChange::DeleteKey { .. } => grants.keys().map(String::as_str).collect(),
         UserChange::Add { .. } | UserChange::AddKey { .. } | UserChange::LabelKey { .. } => Vec::new(),
     };
     if let Some(leased) = must_wait(tables, &at_stake)? {
         return Ok(Ok(leased));
     }
-    match change {
-        UserChange::Delete => tables.remove_user(name)?,
-        _ => tables.put_user(&user)?,
+    if revokes {
+        sign_ins::revoke(tables, now_ms, name, Some(&user))?;
     }
+    if let (UserChange::AddKey { id, .. }, Some(session)) = (change, access.session_of(name)) {
+        sign_ins::keep_for_key(tables, session, id)?;
+    }
+    replace_user(
+        tables,
+        name,
+        found.as_ref(),
+        Some(&user).filter(|_| *change != UserChange::Delete),
+    )?;
     Ok(Ok(Outcome::Changed))
+}
+
+/// Returns the number of keys at which `change` can add no further one. The keys that single sign-on needs come on top of
+/// the limit. Otherwise a user with the maximum number of keys could not sign in.
+fn max_keys(format: u32, user: &User, change: &UserChange) -> usize {
+    let is_membership = matches!(change, UserChange::AddKey { id, .. } if is_membership_key(id));
+    let one_if = |is_kind: fn(&str) -> bool| usize::from(user.keys.iter().any(|key| is_kind(&key.id)));
+    if is_membership && format >= WITH_SESSION_LIMITS {
+        MAX_KEYS + MEMBERSHIP_VERSIONS
+    } else if format >= WITH_USER_INDEXES {
+        MAX_KEYS + one_if(is_origin) + one_if(is_membership_key)
+    } else {
+        MAX_KEYS
+    }
 }
 
 /// Returns whether a grant or revocation leaves all effective rights of its user intact. In that case the leases of the
@@ -142,6 +161,8 @@ fn check_rights(access: &Access, name: &str, change: &UserChange) -> Result<(), 
         UserChange::Grant { path, .. } | UserChange::Revoke { path } => {
             access.check_path(Right::Administer, path.as_str())
         }
+        // The console gives the person only a key that is derived from this one, and that has the rights of her session.
+        UserChange::AddKey { id, .. } if is_lasting_origin(id) && access.session_of(name).is_some() => Ok(()),
         UserChange::AddKey { .. } | UserChange::DeleteKey { .. } | UserChange::LabelKey { .. }
             if access.is_in_person(name) =>
         {
@@ -177,20 +198,16 @@ fn add<T: Tables>(
     }
     let uid = match uid {
         Some(uid) => uid,
-        None => {
-            let highest = tables.users()?.iter().map(|user| user.uid).max();
-            highest
-                .map_or(FIRST_UID, |uid| uid.saturating_add(1))
-                .max(FIRST_UID)
-        }
+        None => next_uid(tables)?,
     };
-    tables.put_user(&User {
+    let user = User {
         name: name.to_owned(),
         uid,
         groups: groups.to_vec(),
         grants: Default::default(),
         keys: Vec::new(),
-    })?;
+    };
+    replace_user(tables, name, None, Some(&user))?;
     Ok(Ok(Outcome::Changed))
 }
 
@@ -269,6 +286,11 @@ fn is_kept(user: &User, change: &UserChange) -> bool {
 }
 
 fn others_administer<T: ReadTables>(tables: &T, name: &str) -> Result<bool, T::Error> {
-    let users = tables.users()?;
+    // The index leaves out the people of single sign-on, who can lose their rights at any time.
+    let users = if tables.counters()?.format >= WITH_USER_INDEXES {
+        users_in(tables, Index::Administrator, "", 2)?
+    } else {
+        tables.users()?
+    };
     Ok(users.iter().any(|user| user.name != name && administers(user)))
 }

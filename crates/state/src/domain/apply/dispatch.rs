@@ -3,8 +3,9 @@
 
 use minfs_leases::table::By;
 
+use super::lease_guard::among_mounts_of_people;
 use super::{format, replaces_parts};
-use crate::domain::access::users;
+use crate::domain::access::{sign_ins, users};
 use crate::domain::blocks::{checksums, coding, data_servers, epoch, replicas, replication};
 use crate::domain::command::{Applied, ClientOp, Command, MountOp, Outcome, UpkeepOp};
 use crate::domain::content::{align, allocations, compose, finalize, inline, write_at};
@@ -264,6 +265,12 @@ pub(super) fn perform_upkeep_op<T: Tables>(
         UpkeepOp::ReleaseGarbage { runs } => replicas::release_garbage(tables, runs),
         UpkeepOp::DiscardOrphans { orphans } => replicas::discard_orphans(tables, now, orphans),
         UpkeepOp::Reclaim { limit, horizon } => expiry::reclaim(tables, now, *limit, *horizon),
+        UpkeepOp::SetSignOnRules(rules) => {
+            among_mounts_of_people(tables, now, None, |tables| sign_ins::set_rules(tables, rules))
+        }
+        UpkeepOp::RecordToken(token) => among_mounts_of_people(tables, now, token.token.as_ref(), |tables| {
+            sign_ins::record(tables, now, token)
+        }),
         UpkeepOp::NoteKeyUses { keys } => users::note_uses(tables, now, keys),
         UpkeepOp::ResealKey { user, id, sealed } => users::reseal(tables, user, id, sealed),
         UpkeepOp::TidySessions { ended, through } => sessions::tidy(tables, now, ended, *through),

@@ -7,9 +7,9 @@
 
 use minfs_proto::ids::InodeId;
 
-use crate::domain::access::users;
+use crate::domain::access::{indexes, users};
 use crate::domain::command::{Applied, Outcome};
-use crate::domain::formats::{WITH_QUOTA_COUNTS, WITH_USERS, WITH_VERSIONS};
+use crate::domain::formats::{WITH_QUOTA_COUNTS, WITH_USER_INDEXES, WITH_USERS, WITH_VERSIONS};
 use crate::domain::history::adoption;
 use crate::domain::tables::Tables;
 
@@ -18,6 +18,9 @@ pub(crate) fn raise<T: Tables>(tables: &mut T, format: u32) -> Result<Applied, T
     let mut counters = tables.counters()?;
     if counters.format < WITH_USERS && format >= WITH_USERS {
         users::begin(tables)?;
+    }
+    if counters.format < WITH_USER_INDEXES && format >= WITH_USER_INDEXES {
+        indexes::begin(tables)?;
     }
     if counters.format < WITH_VERSIONS && format >= WITH_VERSIONS {
         counters.adoption = adoption::begin(tables, &counters)?;

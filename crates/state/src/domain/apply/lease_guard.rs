@@ -4,15 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use minfs_leases::table::{self, By};
 use minfs_leases::{Need, turns};
+use minfs_proto::admin::VerifiedToken;
 use minfs_proto::ids::InodeId;
 
 use super::work::{Metered, Stop};
+use crate::domain::access::people;
 use crate::domain::command::{Applied, Outcome, Refusal, RefusalKind};
 use crate::domain::formats::WITH_SOFT_RECALLS;
 use crate::domain::mounts::bookings::takes_booked_room;
 use crate::domain::mounts::claims::Leases;
-use crate::domain::mounts::leases::{first_in_the_way, recall};
-use crate::domain::state::Directory;
+use crate::domain::mounts::leases::{first_in_the_way, flush_of_user, recall, recall_of_user};
+use crate::domain::state::{Directory, Index};
 use crate::domain::tables::Tables;
 
 /// Runs `rule`. If the rule conflicts with a lease, rolls it back and returns `Outcome::Leased`. The rule always runs
@@ -74,6 +76,58 @@ pub(crate) fn guarded<'t, T: Tables>(
         })),
         None => applied,
     }
+}
+
+/// Runs `rule`, which may take rights from the person of `token` or, without a token, from any person. As for any other
+/// user, a person's mounts first commit their queued changes, and afterwards drop their caches.
+pub(super) fn among_mounts_of_people<T: Tables>(
+    tables: &mut T,
+    now_ms: i64,
+    token: Option<&VerifiedToken>,
+    rule: impl FnOnce(&mut T) -> Result<Applied, T::Error>,
+) -> Result<Applied, T::Error> {
+    if tables.counters()?.sessions == 0 {
+        return rule(tables);
+    }
+    let mut names = BTreeSet::new();
+    match token {
+        None => names.extend(tables.sessions()?.into_iter().map(|session| session.user)),
+        Some(token) => {
+            for id in &token.identities {
+                let users = tables.indexed(Index::UserOfPerson, &format!("{id}/"), usize::MAX)?;
+                names.extend(users.into_iter().map(|(_, name)| name));
+            }
+        }
+    }
+    let grants_of = |tables: &T, name: &String| match tables.user(name)? {
+        Some(user) => people::grants_of(tables, &user),
+        None => Ok(people::Grants::new()),
+    };
+    let before = names
+        .iter()
+        .map(|name| grants_of(tables, name))
+        .collect::<Result<Vec<_>, _>>()?;
+    tables.begin_part()?;
+    let applied = rule(tables)?;
+    for (name, before) in names.iter().zip(before) {
+        let after = grants_of(tables, name)?;
+        let lost = before
+            .iter()
+            .filter(|(path, right)| after.get(*path) < Some(right));
+        let lost = Vec::from_iter(lost.map(|(path, _)| path.as_str()));
+        if lost.is_empty() {
+            continue;
+        }
+        if let Some(leased) = flush_of_user(tables, now_ms, name, &lost)? {
+            // The rollback also undoes the request to flush, so make it again.
+            tables.roll_back()?;
+            flush_of_user(tables, now_ms, name, &lost)?;
+            return Ok(Ok(leased));
+        }
+        recall_of_user(tables, name)?;
+    }
+    tables.keep_part();
+    Ok(applied)
 }
 
 /// Returns the quota directories whose write leases first get a soft recall, which asks a mount to return the lease but

@@ -7,16 +7,19 @@
 
 use std::cell::Cell;
 use std::ops::{Range, RangeInclusive};
+use std::sync::Arc;
 
 use minfs_leases::Need;
 use minfs_leases::records::Key;
+use minfs_proto::admin::{Claims as TokenClaims, SignOnRules};
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
+use minfs_proto::raft::{PersonRecord, SignInRecord};
 
 use crate::domain::command::RequestId;
 use crate::domain::mounts::claims::Claims;
 use crate::domain::state::{
-    ChecksumPage, Counters, DataServer, Directory, Entry, EntryKind, Extent, Garbage, Hold, Names, PastEntry,
-    Piece, Session, SessionId, Snapshot, Stamp, UsedRun, User,
+    ChecksumPage, Counters, DataServer, Directory, Entry, EntryKind, Extent, Garbage, Hold, Index, Names,
+    PastEntry, Piece, RuleSet, Session, SessionId, Snapshot, Stamp, UsedRun, User,
 };
 use crate::domain::tables::{ExpiryKey, ReadTables, RequestRecord, Tables};
 
@@ -154,6 +157,27 @@ fn of_user(user: &User) -> u64 {
     (grants + user.keys.len()) as u64
 }
 
+fn of_rules(rules: &SignOnRules) -> u64 {
+    rules
+        .providers
+        .iter()
+        .map(|provider| 1 + provider.rules.len() as u64 / 4)
+        .sum()
+}
+
+fn of_claims(claims: Option<&TokenClaims>) -> u64 {
+    let all = claims.into_iter().flat_map(|claims| claims.by_name.values());
+    all.map(|claim| 1 + claim.values().count() as u64 / 4).sum()
+}
+
+fn of_person(person: &PersonRecord) -> u64 {
+    person
+        .newest
+        .values()
+        .map(|newest| of_claims(newest.claims.as_ref()))
+        .sum()
+}
+
 fn of_hold(hold: &Hold) -> u64 {
     hold.locks.len() as u64 / 4
 }
@@ -228,6 +252,10 @@ impl<T: Tables> ReadTables for Metered<'_, T> {
         next_rewrite(after: &(InodeId, String)) -> Option<(InodeId, String)> = |_| READ;
         user(name: &str) -> Option<User> = |found| READ + found.as_ref().map_or(0, of_user);
         users() -> Vec<User> = |found| READ + of_each(found, of_user);
+        indexed(index: Index, prefix: &str, limit: usize) -> Vec<(String, String)> = |found| READ + of_each(found, |_| 0);
+        sign_on_rules(set: RuleSet) -> Option<Arc<SignOnRules>> = |found| READ + found.as_deref().map_or(0, of_rules);
+        person(id: &str) -> Option<PersonRecord> = |found| READ + found.as_ref().map_or(0, of_person);
+        sign_in(id: &str) -> Option<SignInRecord> = |found| READ + found.as_ref().map_or(0, |it| of_claims(it.claims.as_ref()));
         session(id: SessionId) -> Option<Session> = |_| READ;
         sessions() -> Vec<Session> = |found| READ + of_each(found, |_| 0);
         session_answer(id: SessionId) -> Option<RequestRecord> = |_| READ;
@@ -350,6 +378,10 @@ impl<T: Tables> Tables for Metered<'_, T> {
         remove_forward(stamp: Stamp, inode: InodeId) = WRITE;
         put_user(user: &User) = WRITE + of_user(user);
         remove_user(name: &str) = WRITE;
+        set_indexed(index: Index, key: &str, value: Option<&str>) = WRITE;
+        put_sign_on_rules(set: RuleSet, rules: &SignOnRules) = WRITE + of_rules(rules);
+        put_person(person: &PersonRecord) = WRITE + of_person(person);
+        set_sign_in(id: &str, record: Option<&SignInRecord>) = WRITE + record.map_or(0, |it| of_claims(it.claims.as_ref()));
         put_request(id: &RequestId, request: &RequestRecord) = 2 * WRITE;
         remove_request(id: &RequestId, sequence: u64) = 2 * WRITE;
     }

@@ -73,7 +73,9 @@ pub enum Limit {
     /// Forbids following a link to an object whose bucket policy might deny the request, because the S3 gateway has
     /// checked only the requested key. The path is the directory that contains the gateway's buckets.
     ByKey(CleanPath),
-    /// Allows only what at least one of these grants allows. The grants come from the single sign-on rules that
-    /// admitted the user's session.
+    /// Allows only what at least one of these grants allows.
     Within(Vec<(CleanPath, Right)>),
+    /// Allows what the rules of single sign-on give to this session. See
+    /// [`of_session`](crate::domain::access::people::of_session).
+    Session(String),
 }

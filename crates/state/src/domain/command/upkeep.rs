@@ -2,8 +2,11 @@
 
 use minfs_leases::Need;
 use minfs_leases::table::Revocation;
+use minfs_proto::admin::SignOnRules;
 use minfs_proto::ids::{BlockId, ServerId};
+use minfs_proto::raft::RecordToken;
 use minfs_proto::v1::BlockChecksums;
+use prost::Message;
 
 use super::client::size_of_checksums;
 use crate::domain::state::{BlockRun, Erasure, ExpiryKey, Piece, ServerMode, ServerStatus, SessionId, Stamp};
@@ -72,6 +75,10 @@ pub enum UpkeepOp {
         /// The checksums. Each list lies within one block run.
         checksums: Vec<BlockChecksums>,
     },
+    /// Replaces the rules of single sign-on.
+    SetSignOnRules(SignOnRules),
+    /// Records what a token says about its person and, if it was admitted, the sign-in.
+    RecordToken(Box<RecordToken>),
     /// Records that access keys have just been used.
     NoteKeyUses {
         /// The user and the id of each key.
@@ -240,6 +247,8 @@ impl UpkeepOp {
             UpkeepOp::SealBlocks { checksums } => size_of_checksums(checksums),
             UpkeepOp::SetReplication { runs, .. } => 20 * runs.len(),
             UpkeepOp::TidySessions { ended, .. } => 10 * ended.len(),
+            UpkeepOp::SetSignOnRules(rules) => rules.encoded_len(),
+            UpkeepOp::RecordToken(token) => token.encoded_len(),
             UpkeepOp::NoteKeyUses { keys } => keys.iter().map(|(user, id)| user.len() + id.len()).sum(),
             UpkeepOp::ResealKey { user, id, sealed } => user.len() + id.len() + sealed.len(),
             UpkeepOp::DiscardOrphans { orphans } => {

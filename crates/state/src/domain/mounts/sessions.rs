@@ -53,6 +53,7 @@ fn owner(subject: &Subject, is_renewable: bool) -> (&str, u64) {
         digest.update(&[0]);
         match limit {
             Limit::Until(ms) => digest.update(&ms.to_be_bytes()),
+            Limit::Session(session) => digest.update(session.as_bytes()),
             Limit::ReadOnly => digest.update(b"r"),
             Limit::Below(path) | Limit::ByKey(path) => digest.update(path.as_str().as_bytes()),
             Limit::Within(grants) => grants.iter().for_each(|(path, right)| {

@@ -34,7 +34,7 @@ pub use mounts::{HIDDEN, Hold, Lock, Names, Session, SessionId, Special, Time, U
 pub use object_lock::{BucketLock, LockClock, LockTime, ObjectLock, Period, RetentionMode, Tenure};
 pub use stamp::Stamp;
 pub use storage::Storage;
-pub use user::{Key, Right, User};
+pub use user::{Index, Key, Right, RuleSet, User};
 pub use version::{Adoption, Origin, Role};
 
 // Programs that were written for 0.5.0 import these format constants from this module.

@@ -61,3 +61,35 @@ impl fmt::Debug for Key {
         write!(f, "Key({})", self.id)
     }
 }
+
+/// An index of users, people or sign-ins. Each maps a text to a text. The numbers are stored, so they must not change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Index {
+    /// From `KEY/USER` to the user who has that access key.
+    Key = 1,
+    /// From `UID/USER` to the user. The highest uid comes first.
+    Uid = 2,
+    /// From `USER` to the user, if a grant lets it administer the root.
+    Administrator = 3,
+    /// From the beginning of a path and its hash, to the number of users with a grant there, followed by the path.
+    GrantedPath = 4,
+    /// From `PERSON/USER` to a user that single sign-on has created for that person.
+    UserOfPerson = 5,
+    /// From `NAME/PERSON` to a person with that name.
+    PersonName = 6,
+    /// From `TAG/PERSON` to the person whom keys of release 0.6.0 name by that tag.
+    PersonTag = 7,
+    /// From `USER/PERSON` to a person who has acted as that shared user.
+    ActsAs = 8,
+    /// From `TIME/SIGN_IN` to a sign-in that may be unused from that time on.
+    SignInExpiry = 9,
+}
+
+/// A stored set of rules of single sign-on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RuleSet {
+    /// The rules that are in force.
+    Current = 0,
+    /// The first rules that a gateway has stored. Earlier releases have copied people's grants from these.
+    First = 1,
+}

@@ -72,6 +72,7 @@ use crate::domain::state::{Attributes, Counters, Directory, Entry, EntryKind, Or
 use crate::domain::tables::{ExpiryKey, ReadTables, Tables};
 use crate::encoding::OLDEST_FORMAT;
 
+mod access;
 mod hashed_txn;
 mod leases;
 pub mod meter;
@@ -95,8 +96,7 @@ const APPLIED: &[u8] = b"applied";
 const MEMBERSHIP: &[u8] = b"membership";
 const EXPIRY_POSITION: &[u8] = b"expiry_position";
 
-/// The key prefix of user records in the table `meta`. Users need no table of their own, because there are few of them
-/// and states of every format have `meta`.
+/// The key prefix of user records in the table `meta`. States of every format have that table.
 const USERS: &str = "user/";
 
 /// The key prefix in the table `meta` for lists of block ranges (pieces) whose references have yet to be released.

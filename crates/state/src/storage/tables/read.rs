@@ -2,11 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::ops::{Bound, Range, RangeInclusive};
+use std::sync::Arc;
 
 use heed::RoTxn;
 use minfs_leases::records::Key;
+use minfs_proto::admin::SignOnRules;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
+use minfs_proto::raft::{PersonRecord, SignInRecord};
 
+use super::access::{person_key, sign_in_key};
 use super::codec::be_u64;
 use super::mounts::Kind;
 use super::{
@@ -15,8 +19,8 @@ use super::{
 };
 use crate::domain::command::RequestId;
 use crate::domain::state::{
-    ChecksumPage, Counters, DataServer, Directory, Entry, Extent, Garbage, Hold, Names, PastEntry, Piece,
-    Session, SessionId, Snapshot, Stamp, UsedRun, User,
+    ChecksumPage, Counters, DataServer, Directory, Entry, Extent, Garbage, Hold, Index, Names, PastEntry,
+    Piece, RuleSet, Session, SessionId, Snapshot, Stamp, UsedRun, User,
 };
 use crate::domain::tables::{ExpiryKey, ReadTables, RequestRecord};
 use crate::storage::StorageError;
@@ -348,6 +352,28 @@ macro_rules! read_tables {
                     codec::decode_user(&name, record)
                 };
                 all.map(user).collect()
+            }
+
+            fn indexed(&self, index: Index, prefix: &str, limit: usize) -> Result<Vec<(String, String)>, StorageError> {
+                let found = self.layout.indexed(self.txn(), index, prefix, limit)?;
+                self.spend(1 + found.len() as u64)?;
+                Ok(found)
+            }
+
+            fn sign_on_rules(&self, set: RuleSet) -> Result<Option<Arc<SignOnRules>>, StorageError> {
+                self.layout.sign_on_rules(self.txn(), set)
+            }
+
+            fn person(&self, id: &str) -> Result<Option<PersonRecord>, StorageError> {
+                let found = self.layout.meta.get(self.txn(), &person_key(id))?;
+                self.count_record(found)?;
+                found.map(|record| codec::decode("person", record)).transpose()
+            }
+
+            fn sign_in(&self, id: &str) -> Result<Option<SignInRecord>, StorageError> {
+                let found = self.layout.meta.get(self.txn(), &sign_in_key(id))?;
+                self.count_record(found)?;
+                found.map(|record| codec::decode("sign-in", record)).transpose()
             }
 
             fn session(&self, id: SessionId) -> Result<Option<Session>, StorageError> {

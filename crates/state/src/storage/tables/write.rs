@@ -5,9 +5,11 @@ use std::ops::Range;
 
 use heed::{Env, RoTxn, WithoutTls};
 use minfs_leases::records::{Key, RECALL};
+use minfs_proto::admin::SignOnRules;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
 use minfs_proto::raft as pb;
 
+use super::access::{index_key, person_key, rules_key, sign_in_key};
 use super::codec::be_u64;
 use super::hashed_txn::{HashedTxn, Savepoint};
 use super::mounts::{Kind, key_bytes};
@@ -17,8 +19,8 @@ use super::{
 };
 use crate::domain::command::RequestId;
 use crate::domain::state::{
-    ChecksumPage, Counters, DataServer, Directory, Entry, Extent, Garbage, HIDDEN, Hold, Names, PastEntry,
-    Piece, Session, SessionId, Snapshot, Stamp, UsedRun, User, WriteState,
+    ChecksumPage, Counters, DataServer, Directory, Entry, Extent, Garbage, HIDDEN, Hold, Index, Names,
+    PastEntry, Piece, RuleSet, Session, SessionId, Snapshot, Stamp, UsedRun, User, WriteState,
 };
 use crate::domain::tables::{ExpiryKey, RequestRecord, Tables};
 use crate::encoding::OLDEST_FORMAT;
@@ -515,6 +517,34 @@ impl Tables for StateTxn<'_> {
 
     fn remove_user(&mut self, name: &str) -> Result<(), StorageError> {
         self.txn.delete(self.layout.meta, &user_key(name))
+    }
+
+    fn set_indexed(&mut self, index: Index, key: &str, value: Option<&str>) -> Result<(), StorageError> {
+        match value {
+            Some(value) => self
+                .txn
+                .put(self.layout.meta, &index_key(index, key), value.as_bytes()),
+            None => self.txn.delete(self.layout.meta, &index_key(index, key)),
+        }
+    }
+
+    fn put_sign_on_rules(&mut self, set: RuleSet, rules: &SignOnRules) -> Result<(), StorageError> {
+        self.txn
+            .put(self.layout.meta, &rules_key(set), &codec::encode(rules))
+    }
+
+    fn put_person(&mut self, person: &pb::PersonRecord) -> Result<(), StorageError> {
+        self.txn
+            .put(self.layout.meta, &person_key(&person.id), &codec::encode(person))
+    }
+
+    fn set_sign_in(&mut self, id: &str, record: Option<&pb::SignInRecord>) -> Result<(), StorageError> {
+        match record {
+            Some(record) => self
+                .txn
+                .put(self.layout.meta, &sign_in_key(id), &codec::encode(record)),
+            None => self.txn.delete(self.layout.meta, &sign_in_key(id)),
+        }
     }
 
     fn put_request(&mut self, id: &RequestId, request: &RequestRecord) -> Result<(), StorageError> {

@@ -54,6 +54,8 @@ impl Model {
             UpkeepOp::ReviewWrites { .. }
             | UpkeepOp::ExpireEarly { .. }
             | UpkeepOp::ResealKey { .. }
+            | UpkeepOp::SetSignOnRules(_)
+            | UpkeepOp::RecordToken(_)
             | UpkeepOp::NoteKeyUses { .. }
             | UpkeepOp::SetReplication { .. }
             | UpkeepOp::SetErasure(_)

@@ -1,0 +1,65 @@
+//! `minfs user show`: the rights that a user or a person has at this moment, each with its cause.
+
+use minfs_client::proto::admin::{ExplainedRight, FindUsersRequest};
+use minfs_client::{Client, grants};
+use serde_json::{Value, json};
+
+use crate::shared::failure::{Exit, Failure};
+use crate::shared::output::{Output, printable};
+
+pub(super) async fn show(client: &Client, out: &mut Output, name: &str) -> Result<Exit, Failure> {
+    minfs_client::proto::limits::check_user_name(name).map_err(Failure::Usage)?;
+    let found = client
+        .find_users(FindUsersRequest {
+            explain: name.to_owned(),
+            ..FindUsersRequest::default()
+        })
+        .await?;
+    if out.json() {
+        let rights = Vec::from_iter(found.rights.iter().map(document));
+        out.document(&json!({"user": name, "rights": rights, "people": found.people}));
+        return Ok(Exit::Ok);
+    }
+    if found.rights.is_empty() {
+        out.line(format!("no grant and no rule gives {name} a right"));
+    } else {
+        let head = ["RIGHT", "PATH", "GIVEN BY"].map(str::to_owned);
+        out.table(&Vec::from_iter(
+            [head].into_iter().chain(found.rights.iter().map(row)),
+        ));
+    }
+    if !found.people.is_empty() {
+        out.line(format!(
+            "people who may act as {name}: {}",
+            found.people.join(", ")
+        ));
+    }
+    Ok(Exit::Ok)
+}
+
+fn row(right: &ExplainedRight) -> [String; 3] {
+    let ExplainedRight {
+        grant,
+        provider,
+        rule,
+        conditions,
+        as_user,
+    } = right;
+    let cause = if provider.is_empty() {
+        "a grant".to_owned()
+    } else if as_user.is_empty() {
+        format!("rule {rule} of {provider} ({conditions})")
+    } else {
+        format!("rule {rule} of {provider} ({conditions}), as the user {as_user}")
+    };
+    let grant = grant.clone().unwrap_or_default();
+    [grants::word(grant.right()), &grant.path, &cause].map(printable)
+}
+
+fn document(right: &ExplainedRight) -> Value {
+    let grant = right.grant.clone().unwrap_or_default();
+    let rule = (right.rule > 0)
+        .then(|| json!({"provider": right.provider, "number": right.rule, "claims": right.conditions}));
+    let as_user = Some(&right.as_user).filter(|user| !user.is_empty());
+    json!({"path": grant.path, "right": grants::word(grant.right()), "rule": rule, "as_user": as_user})
+}
