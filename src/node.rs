@@ -429,7 +429,8 @@ fn serve_peers(
         .with(Limited::new(peer_server, admission));
     // This port does not accept extra connections just to refuse them with a status, because peers retry by themselves
     // and need no explanation.
-    let port = Port::new("raft", listener, MAX_CONNECTIONS, &core.connections);
+    let mut port = Port::new("raft", listener, MAX_CONNECTIONS, &core.connections);
+    port.is_vital = true;
     let grpc = Grpc::new(tls, routes, connection_limits(calls));
     Ok(tokio::spawn(port.serve(grpc, Box::pin(std::future::pending()))))
 }

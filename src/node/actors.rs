@@ -375,6 +375,7 @@ fn gateway_settings(core: &Core) -> GatewaySettings {
         connection_metrics: core.connections.clone(),
         slow_request: Some(config.monitoring.slow_request).filter(|threshold| !threshold.is_zero()),
         replication: config.cluster.default_replication,
+        min_free: config.history.min_free,
         min_write_replicas: config.cluster.min_write_replicas,
         backup_to: config.backup.to.clone(),
         at_rest: settings.at_rest.clone(),

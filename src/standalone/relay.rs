@@ -10,7 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use minfs_daemon::connections::{Connection, ConnectionMetrics, Port, Protocol, Stop, WhenFull};
+use minfs_daemon::connections::{
+    Connection, ConnectionMetrics, Port, Protocol, Reserve, Stop, WhenFull, allow_open_files,
+};
 use minfs_proto::address::HostPort;
 use minfs_security::relay::{self, Opening};
 use minfs_security::{OwnCertificate, Stream};
@@ -53,7 +55,14 @@ impl Relay {
     /// Serves until `stop` completes, and then closes all connections immediately. That is safe, because clients retry
     /// their requests.
     pub fn serve(self, listener: TcpListener, stop: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
-        let mut port = Port::new("relay", listener, CONNECTIONS, &ConnectionMetrics::default());
+        // A relayed connection takes three file descriptors. Half of all stay for S3, the console and the blocks.
+        let connections = CONNECTIONS.min(usize::try_from(allow_open_files() / 6).unwrap_or(usize::MAX));
+        if connections < CONNECTIONS {
+            log::warn!(
+                "relaying at most {connections} connections instead of {CONNECTIONS}: raise the limit of open files (ulimit -n, LimitNOFILE)"
+            );
+        }
+        let mut port = Port::new("relay", listener, connections, &ConnectionMetrics::default());
         port.when_full = WhenFull::Evict;
         port.serve(Arc::new(self), stop)
     }
@@ -90,6 +99,9 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
         IpAddr::V4(_) => TcpSocket::new_v4()?,
         IpAddr::V6(_) => TcpSocket::new_v6()?,
     };
+    if Reserve::of_process().is_taken_by(&socket) {
+        return Err(rustix::io::Errno::MFILE.into());
+    }
     socket.set_recv_buffer_size(2 * BUFFER as u32)?;
     socket.set_send_buffer_size(2 * BUFFER as u32)?;
     socket.set_nodelay(true)?;

@@ -76,5 +76,5 @@ fn events() {
 #[test]
 #[ignore = "long: each killed gateway keeps the lock for ten seconds"]
 fn events_give_the_listing_whatever_is_killed() {
-    run(&["test_events.Random"]);
+    run(&["test_events.Random", "test_events.Refused"]);
 }

@@ -128,11 +128,7 @@ def a_person_signs_in_as_the_same_user():
     assert refusal(s3.put_object, Bucket="coded", Key="refused").startswith("AccessDenied")
     # Another subject with her name is somebody else.
     assert refusal(sign_in, provider, ANNA | {"sub": "2"}).startswith("AccessDenied")
-    # The sign-in has added the key that records her rules, and has changed nothing else.
-    after = answer("user list")
-    [keys] = [it["keys"] for it in after["users"] if it["name"] == "corp.anna"]
-    assert keys.pop()["id"].startswith("SSR")
-    assert_has(after, users, "after the sign-in")
+    assert_has(answer("user list"), users, "after the sign-in")
 
 
 def events_go_on_from_the_cursor():

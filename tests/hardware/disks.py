@@ -508,7 +508,8 @@ def full_disks_are_coded_and_what_needs_space_says_how_much():
     run("minfs rm /files/more")
     files.put([6 << 20])
     until("the new files are coded", lambda: is_coded(size + (10 << 20)), 120)
-    assert "MiB of that are missing" in run("minfs erasure off", code=5)
+    refusal = run("minfs erasure off", code=5)
+    assert "MiB of that are missing" in refusal and "The history then expires early" in refusal
     assert "MiB of that are missing" in run("minfs replicas --set 4 /", code=None)
     files.check()
     os.mkdir("place")

@@ -1,11 +1,14 @@
 """A real MinIO and a real SeaweedFS, from `scripts/setup.sh minio seaweedfs`. Import this before boto3."""
 
 import contextlib
+import os
 import subprocess
 import sys
 from pathlib import Path
 
 CACHE = Path.home() / ".cache/minfs"
+# MinIO never answers `Expect: 100-continue` for an empty upload.
+os.environ["BOTO_EXPERIMENTAL__NO_EMPTY_CONTINUE"] = "true"
 sys.path.append(str(CACHE / "s3"))
 from botocore.exceptions import BotoCoreError, ClientError  # noqa: E402
 from sites import client, own_host, servers  # noqa: E402

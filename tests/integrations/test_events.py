@@ -200,6 +200,15 @@ class Events(unittest.TestCase):
         self.receiver.refused = set()
         self.expect((PUT, "bad", 0))
 
+    def test_a_new_rule_announces_no_older_object_after_a_crash(self):
+        bucket = self.bucket(rule(suffix=".jpg"))
+        self.s3.put_object(Bucket=bucket, Key="old.png")
+        notify(self.s3, bucket, rule(suffix=".jpg"), rule(suffix=".png"))
+        self.site.kill()
+        self.site.start()
+        self.s3.put_object(Bucket=bucket, Key="young.png")
+        self.expect((PUT, "young.png", 0))
+
     def test_the_folders_of_a_deleted_key_are_no_keys(self):
         bucket = self.bucket(rule())
         self.s3.put_object(Bucket=bucket, Key="2026/12/31/f")
@@ -353,6 +362,27 @@ class Walk:
         ])
         with contextlib.suppress(OSError, ClientError, BotoCoreError):
             change()
+
+
+class Refused(unittest.TestCase):
+    def test_more_refused_events_than_fit_hold_back_no_other_bucket_and_come_later_or_end_with_their_rule(self):
+        receiver, names = Receiver(), [str(number) for number in range(12_000)]
+        site = sites.Server("--webhooks", webhooks(receiver), "--bucket", "b-kept,b-ended,b-other")
+        self.addCleanup(site.kill)
+        receiver.refused = {f"raw{slash}{name}" for name in names for slash in ("/", "%2F")}
+        folder = servers.local_tree(dict.fromkeys(names, "x"))
+        for bucket in ("b-kept", "b-ended", "b-other"):
+            notify(site.s3, bucket, rule())
+        for bucket in ("b-kept", "b-ended"):
+            site.minfs("cp", "-r", folder, "minfs:/raw")
+            site.minfs("mv", "/raw", f"/{bucket}/raw")
+        site.put("/b-other/a", "a")
+        servers.until("the other event comes", lambda: receiver.listing("b-other"))
+        notify(site.s3, "b-ended")
+        servers.until("the events end", lambda: "have ended with their rule" in site.log())
+        receiver.refused = set()
+        servers.until("all have come", lambda: sum(key != "raw/" for key in receiver.listing("b-kept")) == len(names), 120)
+        self.assertLessEqual(set(receiver.listing("b-ended")), {"raw/"})
 
 
 class Random(unittest.TestCase):

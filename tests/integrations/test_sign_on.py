@@ -29,7 +29,7 @@ ANNA = {"sub": "1", "preferred_username": "anna", "groups": ["editors"]}
 
 def settings(provider, console_url, **more):
     entry = {"issuer": provider.issuer, "client_id": CLIENT[0], "client_secret_file": "secret", "name_claim": "preferred_username"}
-    return saved({"console_url": console_url, "providers": {"corp": entry | more | {"rules": RULES}}}, secret=CLIENT[1])
+    return saved({"console_url": console_url, "providers": {"corp": entry | {"rules": RULES} | more}}, secret=CLIENT[1])
 
 
 def assume(sts, token, role="any", **more):
@@ -50,6 +50,70 @@ class OneServer(unittest.TestCase):
 
     def grants(self):
         return {it["name"]: [f"{one['right']} {one['path']}" for one in it["grants"]] for it in self.site.json("user", "list")["users"]}
+
+    def restart(self, rules):
+        self.site.kill()
+        self.site.more = ("--sign-on", settings(self.provider, self.site.url, rules=rules)) if rules else ()
+        self.site.start()
+
+    def doors(self, person):
+        """Returns a function that tries each kind of credential that the person can get."""
+        self.provider.person, browser = person, requests.Session()
+        page = browser.get(f"{self.site.url}sign-on?provider=corp").text
+        form, user = {"token": re.search(r'name="token" content="(.*?)"', page)[1]}, re.search('"who">(.*?)<', page)[1]
+        page = browser.post(f"{self.site.url}share?path=/shared/a", form | {"for": "7d"}).text
+        link = self.site.url + html.unescape(re.search(r'href="(.*?)" id="link"', page)[1])
+        key = re.search(r"(SSK\w{30,}).*?\b([0-9a-f]{40})\b", browser.post(f"{self.site.url}keys?user={user}&change=add-key", form).text, re.S).groups()
+        clients = [self.s3(**person), client("s3", self.site.endpoint, key)]
+        return lambda: {
+            *(code_of(it.get_object, Bucket="shared", Key="a") is None for it in clients),
+            requests.get(link).ok,
+            browser.get(f"{self.site.url}files?path=/shared", allow_redirects=False).status_code == 200,
+        }
+
+    def test_every_credential_follows_the_rules_of_today_and_ends_with_its_person(self):
+        self.site.put("/shared/a", "text")
+        self.site.add_user("ops", "read /shared")
+        bert = {"sub": "2", "preferred_username": "bert", "groups": ["operators"]}
+        doors = [self.doors(ANNA), self.doors(bert)]
+        token = servers.local_tree({}) / "token"
+        self.site.minfs("user", "token", "corp.anna", "--to", token)
+
+        def outcomes():
+            command = [servers.PROGRAMS / "minfs", "cat", "/shared/a"]
+            by_token = subprocess.run(command, env=self.site.environment | {"MINFS_TOKEN_FILE": token}, capture_output=True)
+            return doors[0]() | doors[1]() | {by_token.returncode == 0}
+
+        others = [RULES[0] | {"claims": {"groups": "others"}}, RULES[5] | {"claims": {"groups": "others"}}]
+        by_name = [RULES[0] | {"claims": {"preferred_username": "anna"}}, RULES[5] | {"claims": {"preferred_username": "bert"}}]
+        for rules, works in [(others, False), (by_name, True), (None, False), (RULES, True)]:
+            self.restart(rules)
+            self.assertEqual(outcomes(), {works}, rules)
+        self.assertEqual(self.site.json("user", "show", "ops")["people"], ["corp.bert"])
+        self.assertEqual(self.site.json("user", "show", "corp.bert")["rights"], [
+            {"path": "/shared", "right": "read", "as_user": "ops", "rule": {"provider": "corp", "number": 6, "claims": "groups: operators"}},
+        ])
+        for person in (ANNA, bert):
+            name, old = f"corp.{person['preferred_username']}", self.provider.token(**person)
+            self.assertIn(b"only from its rules", self.site.attempt("user", "grant", name, "read", "/").stderr)
+            self.site.minfs("user", "delete", name)
+            self.assertEqual(code_of(assume, sts=self.sts, token=old), "AccessDenied")
+            self.s3(**person, iat=int(time.time()) + 2).get_object(Bucket="shared", Key="a")
+        self.assertEqual(outcomes(), {False})
+
+    def test_a_rule_can_have_the_most_grants_and_the_list_of_users_has_pages(self):
+        folders = [f"{'folder/' * 100}{number}" for number in range(256)]
+        self.site.minfs("mkdir", "-p", f"/shared/{folders[-1]}")
+        self.restart([{"claims": {"staff": "True"}, "grants": {f"/shared/{it}": "write" for it in folders}}])
+        people = [self.s3(sub=str(number), preferred_username=f"p{number}", staff=True) for number in range(8)]
+        people[0].put_object(Bucket="shared", Key=f"{folders[-1]}/a")
+        self.assertEqual(code_of(people[0].put_object, Bucket="shared", Key="a"), "AccessDenied")
+        self.assertEqual([len(it) for it in self.grants().values()], [1] + [256] * 8)
+
+    def test_an_older_token_gives_nothing_to_somebody_whose_refusal_was_not_stored(self):
+        old = self.provider.token(**ANNA)
+        self.assertEqual([code_of(self.s3, **ANNA | {"groups": []}), code_of(assume, sts=self.sts, token=old)], ["AccessDenied"] * 2)
+        self.s3(**ANNA)
 
     def test_a_wrong_token_is_refused_with_its_reason_and_without_its_text(self):
         own, now = self.provider, int(time.time())
@@ -132,7 +196,7 @@ class OneServer(unittest.TestCase):
 
     def test_a_person_with_all_the_keys_she_can_have_signs_in_and_loses_a_group(self):
         anna = self.s3(**ANNA)
-        for _ in range(14):
+        for _ in range(16):
             self.site.minfs("user", "key", "corp.anna")
         self.s3(**ANNA)
         self.assertEqual(code_of(self.s3, **ANNA | {"groups": []}), "AccessDenied")
@@ -285,6 +349,12 @@ class Cluster(unittest.TestCase):
         browser.verify, browser.trust_env = False, False
         with self.assertWarns(Warning):
             self.assertIn('"who">corp.anna<', browser.get(cluster.start_console("--sign-on", file, listen=f"{host}:13000") + "sign-on?provider=corp").text)
+        # The file of the gateway that has started last counts everywhere.
+        key = assume(first.client("sts"), own.token(**ANNA))
+        sites.Gateway(cluster, "--sign-on", settings(own, f"https://{host}:13000/", rules=RULES[1:]))
+        self.assertEqual({code_of(it.client("s3", key).get_object, Bucket="shared", Key="a") for it in (first, second)}, {"AccessDenied"})
+        self.assertEqual(code_of(assume, sts=first.client("sts"), token=own.token(**ANNA)), "AccessDenied")
+        servers.until("the other file is reported", lambda: b"not in force" in cluster.attempt("cluster").stdout)
 
     def test_a_wrong_file_or_an_open_cluster_ends_the_start(self):
         def error(**wrong):

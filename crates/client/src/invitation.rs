@@ -31,6 +31,21 @@ pub fn text(invitation: &Invitation) -> String {
     format!("{BEGINNING}{}{END}", STANDARD_NO_PAD.encode(bytes))
 }
 
+/// Removes what mail and chat programs add to a long word: spaces, quotation marks at line starts, and invisible
+/// characters such as zero-width spaces and soft hyphens. Also turns typographic hyphens back into plain ones.
+pub fn unwrapped(text: &str) -> String {
+    let plain = text.chars().map(|c| {
+        if ('\u{2010}'..='\u{2015}').contains(&c) {
+            '-'
+        } else {
+            c
+        }
+    });
+    plain
+        .filter(|c| c.is_ascii_graphic() && !">`".contains(*c))
+        .collect()
+}
+
 /// Reads the first invitation in a text.
 ///
 /// # Errors
@@ -38,7 +53,7 @@ pub fn text(invitation: &Invitation) -> String {
 /// the secret text.
 pub fn parse(text: &str) -> Result<Invitation> {
     let wrong = |why: &str| Error::InvalidArgument(why.to_owned());
-    let word = String::from_iter(text.chars().filter(|c| !c.is_whitespace() && *c != '>'));
+    let word = unwrapped(text);
     let (_, rest) = word.split_once(BEGINNING).ok_or_else(|| {
         wrong("this is no invitation: an administrator makes one with `minfs user invite`, or in the console")
     })?;
@@ -142,7 +157,9 @@ mod tests {
             "Hello Anna. Here it is:\r\n\r\n> {}\r\nBye.",
             lines.join("\r\n> \u{a0}")
         );
-        for text in [&text, text.trim_end_matches(END), &quoted] {
+        let chatted =
+            format!("\u{feff}`{}`", lines.join("\u{200b}\u{ad}\u{2060}\u{200e}")).replace('-', "\u{2011}");
+        for text in [&text, text.trim_end_matches(END), &quoted, &chatted] {
             assert_eq!(parse(text).unwrap(), sample());
         }
     }

@@ -9,6 +9,7 @@ use minfs_client::files::{Files, TransferOptions};
 use minfs_client::keys::{Holder, Keys, ScopedKey, TemporaryKey};
 use minfs_client::view::FileCheck;
 use minfs_daemon::record::Recorder;
+use minfs_daemon::usable_memory::budget;
 use minfs_security::{Guesses, Mode};
 use minfs_sign_on::SignOn;
 use tokio::sync::Semaphore;
@@ -82,7 +83,7 @@ impl Console {
     /// the MetaServer's process.
     pub fn new(client: Client, keys: Arc<dyn Keys>, settings: Settings) -> Self {
         let options = TransferOptions {
-            jobs: MEMORY.0,
+            jobs: budget(MEMORY.0).max(2 * MEMORY.1),
             job_bytes: 1 << 20,
             ..TransferOptions::default()
         };

@@ -103,9 +103,9 @@ impl Layer {
 }
 
 fn unescaped(listed: &str) -> String {
-    let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
-    let replace = |text: String, (escaped, plain)| text.replace(escaped, plain);
-    escapes.into_iter().fold(listed.to_owned(), replace)
+    minfs_daemon::mounts::unescaped(listed)
+        .to_string_lossy()
+        .into_owned()
 }
 
 /// A snapshot of the driver's mount table.
@@ -295,7 +295,7 @@ mod tests {
         let mounts = Mounts::parse(&format!(
             "12 11 0:6 / {at}/a\\040pod ro,noexec shared:2 master:1 - fuse.minfs minfs:/my\\040files rw\n\
              11 1 0:5 / {at}/a\\040pod ro shared:1 - fuse.minfs-guard minfs-guard ro\n\
-             13 1 0:6 /x\\134040//deleted {at}/volume-subpaths/0 rw - fuse.minfs minfs:/my\\040files rw\n\
+             13 1 0:6 /x\\043\\134040//deleted {at}/volume-subpaths/0 rw - fuse.minfs minfs:/my\\040files rw\n\
              14 1 0:7 /y {at}/volume-subpaths/1 rw - fuse.minfs minfs:/other rw\n"
         ));
         let top = mounts.top(&dir.join("a pod")).unwrap();
@@ -303,6 +303,6 @@ mod tests {
         assert_eq!(top.kept_flags(), MountFlags::NOEXEC);
         assert!(mounts.top(&dir.join("a")).is_none());
         let roots = mounts.sub_paths(&top.device).map(|it| &*it.root);
-        assert_eq!(Vec::from_iter(roots), ["/x\\040"]);
+        assert_eq!(Vec::from_iter(roots), ["/x#\\040"]);
     }
 }

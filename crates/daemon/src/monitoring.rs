@@ -102,6 +102,7 @@ pub fn serve(
     connections: ConnectionMetrics,
 ) -> BoxFuture<'static, ()> {
     let mut port = Port::new("monitoring", listener, MAX_CONNECTIONS, &connections);
+    port.is_vital = true;
     port.when_full = WhenFull::Wait;
     port.serve(Arc::new(Pages { server, connections }), Box::pin(pending()))
 }

@@ -15,7 +15,7 @@ pub(crate) struct Mount {
 }
 
 /// Decodes the octal escapes in a field of a mount table, such as `\040` for a space.
-fn unescaped(field: &str) -> PathBuf {
+pub fn unescaped(field: &str) -> PathBuf {
     let (mut bytes, mut rest) = (Vec::new(), field.as_bytes());
     while let [first, behind @ ..] = rest {
         let digits = behind.get(..3).filter(|_| *first == b'\\');

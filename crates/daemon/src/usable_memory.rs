@@ -1,4 +1,4 @@
-//! Finds out how much memory this process may use, for caches that scale with it.
+//! Finds out how much memory this process may use, for the caches and budgets that scale with it.
 
 use std::fs::read_to_string;
 use std::path::Path;
@@ -11,6 +11,16 @@ const ASSUMED: u64 = 2 << 30;
 pub fn usable_memory() -> u64 {
     static BYTES: LazyLock<u64> = LazyLock::new(|| lowest_limit(Path::new("/")).unwrap_or(ASSUMED));
     *BYTES
+}
+
+/// Scales down a memory budget that was chosen for 4 GiB of memory, if the process has less. An eighth always stays.
+pub fn budget(full: usize) -> usize {
+    scaled(full, usable_memory())
+}
+
+fn scaled(full: usize, memory: u64) -> usize {
+    const STEP: u64 = 128 << 20;
+    full / 32 * memory.div_ceil(STEP).clamp(4, 32) as usize
 }
 
 fn lowest_limit(root: &Path) -> Option<u64> {
@@ -42,6 +52,14 @@ fn lowest_limit(root: &Path) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn budgets_shrink_with_the_memory() {
+        assert_eq!(
+            [1 << 40, 4 << 30, 1 << 30, 1 << 20].map(|memory| scaled(256, memory)),
+            [256, 256, 64, 32]
+        );
+    }
 
     #[test]
     fn the_limit_of_a_cgroup_above_counts() {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use minfs_client::files::{Files, TransferOptions};
+use minfs_daemon::usable_memory::budget;
 use minfs_proto::causes::FailureKind;
 use minfs_proto::dfs::data_server_service_server::DataServerService;
 use minfs_proto::dfs::{
@@ -87,6 +88,8 @@ impl Service {
         guard: Guard,
     ) -> Service {
         let shares = |total, refusal| Shares::new(total, guard.tickets.are_needed(), refusal);
+        // An operator who has raised `--max-writes` gets the memory for it.
+        let for_writes = Some(max_writes * MEMORY_PER_WRITE).filter(|bytes| *bytes > MEMORY);
         Service {
             liveness: Liveness::new(store.disk().clone(), &peers),
             blank: Blank::default(),
@@ -95,10 +98,7 @@ impl Service {
             assembler: Assembler::new(store.clone(), peers.own_address().clone(), stall_timeout),
             store,
             peers,
-            memory: shares(
-                MEMORY.max(max_writes * MEMORY_PER_WRITE),
-                "too much memory is in use",
-            ),
+            memory: shares(for_writes.unwrap_or(budget(MEMORY)), "too much memory is in use"),
             writes: shares(max_writes, "too many blocks are being written"),
             reads: shares(MAX_READS, "too many blocks are being read"),
             deletes: Arc::new(Semaphore::new(MAX_DELETES)),

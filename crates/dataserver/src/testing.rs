@@ -267,31 +267,19 @@ impl AdminService for Handler {
         unsupported()
     }
 
-    async fn find_users(
-        &self,
-        _: Request<minfs_proto::admin::FindUsersRequest>,
-    ) -> Answer<minfs_proto::admin::FindUsersResponse> {
+    async fn find_users(&self, _: Request<FindUsersRequest>) -> Answer<FindUsersResponse> {
         unsupported()
     }
 
-    async fn check_key(
-        &self,
-        _: Request<minfs_proto::admin::CheckKeyRequest>,
-    ) -> Answer<minfs_proto::admin::CheckKeyResponse> {
+    async fn check_key(&self, _: Request<CheckKeyRequest>) -> Answer<CheckKeyResponse> {
         unsupported()
     }
 
-    async fn set_sign_on_rules(
-        &self,
-        _: Request<minfs_proto::admin::SetSignOnRulesRequest>,
-    ) -> Answer<minfs_proto::admin::SetSignOnRulesResponse> {
+    async fn set_sign_on_rules(&self, _: Request<SetSignOnRulesRequest>) -> Answer<SetSignOnRulesResponse> {
         unsupported()
     }
 
-    async fn sign_in(
-        &self,
-        _: Request<minfs_proto::admin::SignInRequest>,
-    ) -> Answer<minfs_proto::admin::SignInResponse> {
+    async fn sign_in(&self, _: Request<SignInRequest>) -> Answer<SignInResponse> {
         unsupported()
     }
 

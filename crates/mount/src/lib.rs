@@ -76,6 +76,7 @@ use minfs_client::files::{Files, writes_given_up};
 use minfs_client::proto::limits::MAX_DESCRIPTION;
 use minfs_client::{Kind, Moment, Node, Reason, Session};
 use minfs_daemon::monitoring::Monitored;
+use minfs_daemon::usable_memory::budget;
 use tokio::sync::oneshot;
 use tokio::task::{JoinSet, spawn_blocking};
 
@@ -144,7 +145,7 @@ impl Default for Options {
             path: "/".to_owned(),
             read_only: false,
             allow_other: false,
-            cache_bytes: 128 << 20,
+            cache_bytes: budget(512 << 20).min(128 << 20) as u64,
             read_leases: true,
             write_leases: true,
             mount_options: Vec::new(),

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use minfs_daemon::record::Recorder;
+use minfs_daemon::usable_memory::budget;
 
 /// The AWS region that S3 clients assume by default.
 pub(crate) const DEFAULT_REGION: &str = "us-east-1";
@@ -34,7 +35,7 @@ impl Default for Settings {
             region: DEFAULT_REGION.to_owned(),
             domains: vec!["localhost".to_owned()],
             connections: 4000,
-            memory: 256 << 20,
+            memory: budget(256 << 20).max(64 << 20) as u64,
             stall: Duration::from_secs(30),
             record: Recorder::default(),
         }

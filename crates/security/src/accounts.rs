@@ -75,7 +75,8 @@ impl Owner {
     /// Fails if the test connection cannot be opened, or if no lookup method works.
     pub fn of_this_process() -> io::Result<Owner> {
         let uid = rustix::process::geteuid().as_raw();
-        let listener = net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        let listener = net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
+            .or_else(|_| net::TcpListener::bind("[::1]:0"))?;
         let server = listener.local_addr()?;
         let connection = net::TcpStream::connect(server)?;
         let client = connection.local_addr()?;

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use minfs_daemon::connections::{Encoded, FairBudget, Share, UNCOUNTED};
 use minfs_daemon::logging::LogThrottle;
+use minfs_daemon::usable_memory::budget;
 use minfs_raft::types::Node;
 use minfs_security::{Guesses, Secrets};
 use minfs_state::domain::command::{Op, Outcome, Refusal};
@@ -82,7 +83,7 @@ impl Backend {
             ),
             scanner: Scanner::new(state, Some(recaller.clone())),
             recaller,
-            memory: FairBudget::new(MEMORY),
+            memory: FairBudget::new(budget(MEMORY)),
             settings,
             neighbours,
             started: Instant::now(),

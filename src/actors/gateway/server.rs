@@ -9,6 +9,7 @@ use minfs_daemon::calls::{Calls, Measured};
 use minfs_daemon::connections::{
     ConnectionLimits, FairBudget, Grpc, Limited, Port, ResponseLimits, Routes, Threads, reflection,
 };
+use minfs_daemon::usable_memory::budget;
 use minfs_proto::DESCRIPTORS;
 use minfs_proto::admin::admin_service_server::AdminServiceServer;
 use minfs_proto::admin::reports_server::ReportsServer;
@@ -165,6 +166,9 @@ fn connection_limits(max_in_flight: usize) -> ConnectionLimits {
         preface_timeout: PREFACE_TIMEOUT,
         verify_timeout: None,
         response_timeout: RESPONSE_TIMEOUT,
-        responses: Some(RESPONSES),
+        responses: Some(ResponseLimits {
+            total: budget(RESPONSES.total).max(RESPONSES.per_connection),
+            ..RESPONSES
+        }),
     }
 }

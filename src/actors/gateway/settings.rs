@@ -36,6 +36,8 @@ pub struct GatewaySettings {
     pub slow_request: Option<Duration>,
     /// The number of replicas of new blocks.
     pub replication: u32,
+    /// `history.min_free`: the share of the DataServers' space that the history leaves free.
+    pub min_free: f64,
     /// The minimum number of DataServers that must accept blocks for a write to be allowed.
     pub min_write_replicas: u32,
     /// `backup.to`: where this node makes backups.

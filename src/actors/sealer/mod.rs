@@ -45,7 +45,7 @@ use crate::raft_node::messages::{LeadershipChanged, Propose};
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The longest pause before the blocks that could not be sealed are tried again.
-const MAX_PAUSE: Duration = Duration::from_secs(300);
+const MAX_PAUSE: Duration = Duration::from_secs(60);
 
 /// After each step the sealer pauses for this many times as long as the step took. So it adapts to slow disks, and
 /// leaves most of their time to clients.

@@ -141,7 +141,7 @@ impl Connect {
 
     async fn read(&self) -> Result<String, Failure> {
         match self.invitation.as_deref() {
-            Some(text) if text.contains(invitation::BEGINNING) => Ok(text.to_owned()),
+            Some(text) if invitation::unwrapped(text).contains(invitation::BEGINNING) => Ok(text.to_owned()),
             None | Some("-") => {
                 let read = tokio::task::spawn_blocking(read_pasted)
                     .await
@@ -222,7 +222,7 @@ fn read_pasted() -> io::Result<String> {
     let mut text = String::new();
     for line in io::stdin().lock().lines() {
         let line = line?;
-        text.push_str(&line);
+        text.push_str(&invitation::unwrapped(&line));
         let rest = text.split_once(invitation::BEGINNING).map(|(_, rest)| rest);
         if rest.is_some_and(|rest| rest.contains(invitation::END) || line.trim().is_empty()) {
             break;

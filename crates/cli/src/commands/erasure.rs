@@ -139,9 +139,19 @@ async fn lacks_space(
         }
     };
     let shortage = Shortage::of(&upkeep, next.saturating_sub(shard_bytes), content);
-    Ok(shortage.map(|shortage| {
-        format!("{shortage}: the disks would be nearly full, and some files keep their shards")
-    }))
+    let growth = next.saturating_sub(shard_bytes);
+    let costs_history = growth > 0 && status.free_bytes.saturating_sub(growth) < status.reserved_bytes;
+    let warnings = [
+        shortage.map(|shortage| format!("{shortage}: the disks would be nearly full, and some files keep their shards")),
+        costs_history.then(|| format!(
+            "the files need {} more, which leaves less than {} free (history.min_free). The history then expires early, and deleted or overwritten files cannot be restored",
+            human(growth), human(status.reserved_bytes)
+        )),
+    ];
+    Ok(warnings
+        .into_iter()
+        .flatten()
+        .reduce(|first, second| format!("{first}. And {second}")))
 }
 
 /// Returns a warning if the scheme `name` tolerates fewer failed zones, hosts or disks than replication does.

@@ -268,12 +268,17 @@ fn two_directories(one: &Path, other: &Path) -> String {
     format!("two data directories: {} and {}", one.display(), other.display())
 }
 
-/// Expands a list such as `/d1,/d2`, `/d1 /d2`, `/d1:/d2` or MinIO's `/d{1...4}` into separate directories. A path that
+/// Expands a list such as `d1,d2`, `/d1 /d2`, `/d1:/d2` or MinIO's `/d{1...4}` into separate directories. A path that
 /// exists is taken literally.
 fn expanded(path: &Path) -> Vec<PathBuf> {
-    let parts = path.as_os_str().as_bytes().split(|byte| b", :\n".contains(byte));
-    let parts = parts.filter(|part| !part.is_empty()).map(OsStr::from_bytes);
-    let parts = Vec::from_iter(parts.map(minfs_input::home::expand));
+    let split = |separators: &[u8]| {
+        let parts = path
+            .as_os_str()
+            .as_bytes()
+            .split(|byte| separators.contains(byte));
+        let parts = parts.map(<[u8]>::trim_ascii).filter(|part| !part.is_empty());
+        Vec::from_iter(parts.map(OsStr::from_bytes).map(minfs_input::home::expand))
+    };
     let numbered = |path: &PathBuf| {
         let (before, rest) = path.to_str()?.split_once('{')?;
         let (range, behind) = rest.split_once('}')?;
@@ -284,11 +289,23 @@ fn expanded(path: &Path) -> Vec<PathBuf> {
             .map(|number| PathBuf::from(format!("{before}{number:0width$}{behind}")));
         Some(Vec::from_iter(paths)).filter(|paths| !paths.is_empty())
     };
-    let parts = match parts.len() > 1 && parts.iter().all(|part| part.is_absolute()) {
-        _ if path.exists() => return vec![path.to_owned()],
-        true => parts,
-        false => vec![path.to_owned()],
-    };
+    if path.exists() {
+        return vec![path.to_owned()];
+    }
+    let mut parts = split(b", :\n");
+    if parts.len() < 2 || !parts.iter().all(|part| part.is_absolute() || part.is_dir()) {
+        // A comma in the name of a directory that exists separates nothing, and neither does one in `/mnt/a,b`.
+        let existing = path
+            .ancestors()
+            .find(|above| above.exists())
+            .unwrap_or(Path::new(""));
+        let has_comma = |path: &Path| path.as_os_str().as_bytes().contains(&b',');
+        parts = split(b",");
+        let is_alike = |part: &PathBuf| part.is_absolute() || path.is_relative();
+        if !has_comma(path) || has_comma(existing) || parts.is_empty() || !parts.iter().all(is_alike) {
+            parts = vec![path.to_owned()];
+        }
+    }
     parts
         .into_iter()
         .flat_map(|path| numbered(&path).unwrap_or_else(|| vec![path]))
@@ -373,6 +390,9 @@ mod tests {
             assert_eq!(of(text), "/d1|/d2", "{text}");
         }
         assert_eq!(of("/m/{09...10}/x,/y"), "/m/09/x|/m/10/x|/y");
+        assert_eq!(of("disk1,disk 2, ./disk3"), "disk1|disk 2|./disk3");
+        let existing = tempfile::Builder::new().suffix(",").tempdir().unwrap();
+        assert_eq!(expanded(existing.path()), [existing.path()]);
         for text in ["/my files", "/a,b", "data", "/d{2...1}", "/d{a}"] {
             assert_eq!(of(text), text);
         }

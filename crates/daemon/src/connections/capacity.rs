@@ -1,5 +1,7 @@
 //! Computes how many connections this process can serve within its limit of open files.
 
+use std::os::fd::AsRawFd;
+
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// File descriptors that are not for clients: files of the state, the log and snapshots, connections to peers and to
@@ -49,10 +51,39 @@ fn open_files() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-/// Whether the `connections` of all ports together leave this process too few descriptors for its own files.
-pub(super) fn open_files_are_short(connections: usize) -> bool {
-    let open = open_files();
-    connections as u64 > open - (RESERVED / 2).min(open / 2)
+/// The file descriptors that connections leave to the process's own files.
+///
+/// A new socket gets the lowest free number. So if connections keep away from the highest numbers, those stay free,
+/// whichever ports and outgoing connections the process has.
+#[derive(Clone, Copy, Debug)]
+pub struct Reserve {
+    open: u64,
+    size: u64,
+}
+
+impl Reserve {
+    /// Returns the reserve for the present limit of open files.
+    pub fn of_process() -> Reserve {
+        let open = open_files();
+        Reserve {
+            open,
+            size: (RESERVED * 2 / 3).min(open / 2),
+        }
+    }
+
+    fn left_above(self, socket: &impl AsRawFd) -> u64 {
+        self.open.saturating_sub(socket.as_raw_fd().unsigned_abs().into())
+    }
+
+    /// Whether this new `socket` shows that idle connections should be closed.
+    pub(super) fn is_near(self, socket: &impl AsRawFd) -> bool {
+        self.left_above(socket) < self.size
+    }
+
+    /// Whether this new `socket` must be closed again.
+    pub fn is_taken_by(self, socket: &impl AsRawFd) -> bool {
+        self.left_above(socket) < self.size / 4 * 3
+    }
 }
 
 fn capacity_within(wanted: usize, open: u64) -> Capacity {

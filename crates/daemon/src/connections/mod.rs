@@ -25,7 +25,7 @@ mod table;
 mod tests;
 mod threads;
 
-pub use capacity::{Capacity, allow_open_files, capacity_for};
+pub use capacity::{Capacity, Reserve, allow_open_files, capacity_for};
 pub use connection::{Connection, Stop};
 pub use grpc::admission::{AdmissionPolicy, CallLimits, Limited, MessageLimits};
 pub use grpc::budget::ByteBudget;

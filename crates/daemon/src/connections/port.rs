@@ -10,9 +10,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
-use super::capacity::{capacity_for, open_files_are_short};
+use super::capacity::{Reserve, capacity_for};
 use super::connection::{Connection, Stop};
-use super::metrics::{ConnectionMetrics, Counts};
+use super::metrics::{ConnectionMetrics, Counts, Reason};
 use super::table::{GRACE, Table, WhenFull};
 use super::threads::Threads;
 use crate::listener::BACKLOG;
@@ -49,6 +49,8 @@ pub struct Port {
     pub when_full: WhenFull,
     /// The threads that serve the connections. By default they are served on the runtime of the accept loop.
     pub threads: Threads,
+    /// Whether the port's few connections may use the [`Reserve`] of file descriptors, because the server needs them.
+    pub is_vital: bool,
 }
 
 impl Port {
@@ -72,6 +74,7 @@ impl Port {
             max_unverified: usize::MAX,
             when_full: WhenFull::Refuse,
             threads: Threads::none(),
+            is_vital: false,
         }
     }
 
@@ -96,6 +99,7 @@ impl Port {
                 protocol,
                 threads: &threads,
                 stop: Stop(stopped),
+                is_vital: self.is_vital,
             };
             drop(select(stop, Box::pin(acceptor.run())).await);
             // Sending fails only if no connection is left to notify.
@@ -110,11 +114,13 @@ struct Acceptor<'t> {
     table: Arc<Table>,
     protocol: Arc<dyn Protocol>,
     threads: &'t Threads,
+    is_vital: bool,
     stop: Stop,
 }
 
 impl Acceptor<'_> {
     async fn run(self) {
+        let reserve = Reserve::of_process();
         loop {
             let accepted = tokio::select! {
                 accepted = self.listener.accept() => accepted,
@@ -124,9 +130,15 @@ impl Acceptor<'_> {
                 }
             };
             let is_short = match accepted {
+                Ok((socket, _)) if !self.is_vital && reserve.is_taken_by(&socket) => {
+                    self.table.counts.closed(Reason::Refused);
+                    self.table.warn(format_args!("refusing connections: too few open files are left; raise that limit (ulimit -n, LimitNOFILE)"));
+                    true
+                }
                 Ok((socket, peer)) => {
+                    let is_short = reserve.is_near(&socket);
                     self.admit(socket, peer).await;
-                    if !open_files_are_short(Table::open_in_process()) {
+                    if !is_short {
                         continue;
                     }
                     true

@@ -13,7 +13,7 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -35,9 +35,6 @@ const COMPARED: usize = 1024;
 
 /// The maximum number of unverified connections that are closed in one step when file descriptors are running out.
 const SHED: usize = 32;
-
-/// The number of open connections on all ports of this process.
-static OPEN_IN_PROCESS: AtomicUsize = AtomicUsize::new(0);
 
 /// What happens to a new connection when the port is full and no existing connection has a lower priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -157,10 +154,6 @@ impl Table {
         }
     }
 
-    pub fn open_in_process() -> usize {
-        OPEN_IN_PROCESS.load(Ordering::Relaxed)
-    }
-
     fn lock(&self) -> MutexGuard<'_, Open> {
         // No code panics while it holds this lock, so poisoning can be ignored.
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
@@ -187,7 +180,6 @@ impl Table {
         }
         connection.progress.moved();
         open.insert(connection.clone());
-        OPEN_IN_PROCESS.fetch_add(1, Ordering::Relaxed);
         self.counts.opened();
         Some(ConnectionSlot(connection.clone()))
     }
@@ -252,6 +244,5 @@ impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         self.0.table.lock().remove(&self.0);
         self.0.table.counts.ended();
-        OPEN_IN_PROCESS.fetch_sub(1, Ordering::Relaxed);
     }
 }

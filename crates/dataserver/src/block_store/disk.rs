@@ -40,7 +40,7 @@ const TICK: Duration = Duration::from_secs(1);
 /// The bounds of the time for which a disk counts as failed after its last error. The time doubles whenever a real
 /// write fails although probes succeed, because the next write will probably fail too.
 const MIN_PROBATION: Duration = Duration::from_secs(2);
-const MAX_PROBATION: Duration = Duration::from_secs(600);
+const MAX_PROBATION: Duration = Duration::from_secs(45);
 
 /// What is wrong with a disk.
 #[derive(Debug, Clone, PartialEq, Eq)]

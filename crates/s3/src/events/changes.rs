@@ -35,6 +35,7 @@ fn since_of(found: &FoundObject) -> u64 {
 }
 
 /// Lists the last change of each key with a prefix, in the order of the keys.
+#[derive(Clone)]
 pub(crate) struct Listing {
     request: ListObjectsRequest,
     bucket: String,

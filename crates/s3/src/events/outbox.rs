@@ -1,7 +1,7 @@
 //! The undelivered events for one target, and the loop that sends them at the receiver's [`Pace`].
 //!
 //! Each event is retried separately, so an event that the receiver refuses does not delay the events of other keys. A
-//! newer event for the same key replaces the waiting one.
+//! newer event for the same key replaces the waiting one. The buckets take turns, and so do new events and retries.
 //!
 //! Invariant: an event leaves the outbox only when it has been delivered, when it is replaced, or when its loss is
 //! reported. The stored cursor stays before each event in the outbox, unless that event is itself stored beside the
@@ -24,12 +24,19 @@ use crate::events::pace::{DeliveryFailure, Pace, with_jitter};
 /// The capacity of the outbox. The sender stops reading changes while this many events wait.
 const MAX_EVENTS: usize = 10_000;
 
+/// A bucket with this many refused events is *troubled*. Its events do not count toward the capacity of the outbox, so
+/// that they hold back no other bucket. It may have [`MAX_EVENTS`] of its own.
+const TROUBLED_FROM: usize = 16;
+
+/// The maximum number of events of all troubled buckets together.
+const MAX_TROUBLED_EVENTS: usize = 4 * MAX_EVENTS;
+
 /// The pauses between the retries of an event: (first pause, maximum, maximum during an outage). The pause doubles
 /// after each failure. The lower maximum applies while the receiver accepts no other event either, because it may come
 /// back at any moment.
 const RETRIES: (Duration, Duration, Duration) = (
     Duration::from_millis(200),
-    Duration::from_secs(300),
+    Duration::from_secs(45),
     Duration::from_secs(10),
 );
 
@@ -55,7 +62,7 @@ struct Event {
     /// that position, so that a restart finds the event again. `None` if the event itself was stored in the cluster and
     /// loaded from there, and so does not hold the cursor back.
     stamp: Option<u64>,
-    /// The event's key in [`Queue::due`]. The event is absent from that map while it is being sent.
+    /// The event's key in its lane of [`Queue::due`]. The event is absent from there while it is being sent.
     due: (Instant, u64),
     failures: Option<Failures>,
 }
@@ -70,11 +77,33 @@ struct Failures {
     is_refused: bool,
 }
 
+/// A bucket, and whether the events in the lane have failed before.
+type Lane = (String, bool);
+
+#[derive(Default, Clone, Copy)]
+struct Counts {
+    events: usize,
+    refused: usize,
+}
+
+/// Whether the outbox takes another event of a bucket.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Room {
+    Free,
+    /// The receiver is slow or away, so all buckets must wait.
+    Full,
+    /// Only this bucket must wait, because the receiver refuses its events.
+    FullOfRefused,
+}
+
 #[derive(Default)]
 struct Queue {
     events: HashMap<Subject, Event>,
     /// The events that wait to be sent, ordered by due time and sequence number.
-    due: BTreeMap<(Instant, u64), Subject>,
+    due: BTreeMap<Lane, BTreeMap<(Instant, u64), Subject>>,
+    /// The lane from which the last event was sent.
+    turn: Lane,
+    buckets: HashMap<String, Counts>,
     /// The subjects with a request in flight, each with the value of `arrived` when the request began. A newer event
     /// for such a subject waits until the request ends, so the events of a key arrive in order.
     under_way: BTreeMap<Subject, u64>,
@@ -105,26 +134,60 @@ pub(crate) struct Outbox {
 impl Queue {
     fn remove(&mut self, subject: &Subject) -> Option<Event> {
         let event = self.events.remove(subject)?;
-        self.due.remove(&event.due);
+        self.unschedule(&event.lane(subject), event.due);
+        let counts = self.buckets.get_mut(&subject.bucket)?;
+        counts.events -= 1;
+        counts.refused -= usize::from(event.is_refused());
+        if counts.events == 0 {
+            self.buckets.remove(&subject.bucket);
+        }
         self.refused -= usize::from(event.is_refused());
         Some(event)
     }
 
+    fn unschedule(&mut self, lane: &Lane, due: (Instant, u64)) -> Option<Subject> {
+        let waiting = self.due.get_mut(lane)?;
+        let subject = waiting.remove(&due);
+        if waiting.is_empty() {
+            self.due.remove(lane);
+        }
+        subject
+    }
+
+    /// Returns the earliest event of each lane.
+    fn heads(&self) -> impl Iterator<Item = (&Lane, (Instant, u64))> {
+        self.due
+            .iter()
+            .filter_map(|(lane, waiting)| Some((lane, *waiting.keys().next()?)))
+    }
+
+    fn is_troubled(&self, bucket: &str) -> bool {
+        self.buckets
+            .get(bucket)
+            .is_some_and(|counts| counts.refused >= TROUBLED_FROM)
+    }
+
     fn insert(&mut self, subject: Subject, event: Event) {
         if !self.under_way.contains_key(&subject) {
-            self.due.insert(event.due, subject.clone());
+            self.due
+                .entry(event.lane(&subject))
+                .or_default()
+                .insert(event.due, subject.clone());
         }
+        let counts = self.buckets.entry(subject.bucket.clone()).or_default();
+        counts.events += 1;
+        counts.refused += usize::from(event.is_refused());
         self.refused += usize::from(event.is_refused());
         self.events.insert(subject, event);
     }
 
-    /// Marks the earliest event as in flight and returns it. Returns `None` if no event is due at `now`.
+    /// Marks the next event as in flight and returns it. Returns `None` if no event is due at `now`.
     fn begin(&mut self, now: Instant) -> Option<(Subject, u64, Bytes)> {
-        let ((_, number), subject) = self
-            .due
-            .first_entry()
-            .filter(|first| first.key().0 <= now)?
-            .remove_entry();
+        let ready = self.heads().filter(|(_, due)| due.0 <= now);
+        let (lane, due @ (_, number)) = ready.min_by_key(|(lane, _)| **lane <= self.turn)?;
+        let lane = lane.clone();
+        let subject = self.unschedule(&lane, due)?;
+        self.turn = lane;
         self.under_way.insert(subject.clone(), self.arrived);
         let message = self.events.get(&subject)?.message.clone();
         Some((subject, number, message))
@@ -174,6 +237,10 @@ impl Queue {
 }
 
 impl Event {
+    fn lane(&self, subject: &Subject) -> Lane {
+        (subject.bucket.clone(), self.failures.is_some())
+    }
+
     fn is_refused(&self) -> bool {
         self.failures.as_ref().is_some_and(|it| it.is_refused)
     }
@@ -219,8 +286,43 @@ impl Outbox {
         self.queue().events.is_empty()
     }
 
-    pub(crate) fn is_full(&self) -> bool {
-        self.queue().events.len() >= MAX_EVENTS
+    pub(crate) fn has_events_of(&self, bucket: &str) -> bool {
+        self.queue().buckets.contains_key(bucket)
+    }
+
+    pub(crate) fn room_for(&self, bucket: &str) -> Room {
+        let queue = self.queue();
+        if queue.events.len() < MAX_EVENTS {
+            return Room::Free;
+        }
+        let troubled = queue
+            .buckets
+            .values()
+            .filter(|counts| counts.refused >= TROUBLED_FROM);
+        let of_troubled: usize = troubled.map(|counts| counts.events).sum();
+        if queue.is_troubled(bucket)
+            && (queue.buckets[bucket].events >= MAX_EVENTS || of_troubled >= MAX_TROUBLED_EVENTS)
+        {
+            Room::FullOfRefused
+        } else if queue.events.len() - of_troubled >= MAX_EVENTS {
+            Room::Full
+        } else {
+            Room::Free
+        }
+    }
+
+    /// Removes the refused events of `bucket` whose key and message `has_rule` does not accept, and returns their
+    /// number. In a troubled bucket, such events are not even tried first.
+    pub(crate) fn end_without_rule(&self, bucket: &str, has_rule: impl Fn(&str, &[u8]) -> bool) -> usize {
+        let mut queue = self.queue();
+        let is_troubled = queue.is_troubled(bucket);
+        let ended = queue.events.iter().filter(|(subject, event)| {
+            subject.bucket == bucket
+                && (is_troubled || event.is_refused())
+                && !has_rule(&subject.key, &event.message)
+        });
+        let ended = Vec::from_iter(ended.map(|(subject, _)| subject.clone()));
+        ended.iter().filter_map(|subject| queue.remove(subject)).count()
     }
 
     /// Returns the number of events that the receiver refuses, and the longest time for which any event has been
@@ -302,10 +404,9 @@ impl Outbox {
             }
             let due = self
                 .queue()
-                .due
-                .keys()
-                .next()
-                .map(|(due, _)| pace.resumes.max(*due));
+                .heads()
+                .map(|(_, (due, _))| pace.resumes.max(due))
+                .min();
             let wakes = [
                 due.filter(|_| timely.len() < pace.window),
                 timely.first().map(|it| it.0),

@@ -20,9 +20,8 @@ const PATIENCE: (Duration, Duration) = (Duration::from_secs(30), Duration::from_
 /// answer takes more than twice as long.
 const QUICK: Duration = Duration::from_secs(5);
 
-/// Once a request has been overdue, the number of concurrent requests (the window) grows by at most one in each
-/// interval of this length.
-const CAUTION: Duration = Duration::from_secs(300);
+/// Once a request has been overdue, the number of concurrent requests (the window) does not grow for this long.
+const CAUTION: Duration = Duration::from_secs(10);
 
 /// The first and the longest pause while the receiver is unavailable. The pause doubles after each failure.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
@@ -53,8 +52,8 @@ pub(crate) struct Pace {
     pub(crate) resumes: Instant,
     /// How long a request may run before it counts as overdue.
     pub(crate) patience: Duration,
-    /// The window does not grow before this time. `None` if no overdue request limits its growth.
-    grows: Option<Instant>,
+    /// The window does not grow before this time.
+    grows: Instant,
     pause: Duration,
     refusals: u32,
 }
@@ -70,14 +69,14 @@ impl Pace {
             window: 1,
             resumes: now,
             patience: PATIENCE.0,
-            grows: None,
+            grows: now,
             pause: PAUSES.0,
             refusals: 0,
         }
     }
 
     pub(crate) fn note_overdue(&mut self, now: Instant) {
-        (self.window, self.grows) = (self.window.div_ceil(2), Some(now + CAUTION));
+        (self.window, self.grows) = (self.window.div_ceil(2), now + CAUTION);
     }
 
     /// Adjusts the window and the pause after a request has ended. `took` is the duration of the request.
@@ -88,12 +87,8 @@ impl Pace {
                 self.patience = (2 * took).clamp(PATIENCE.0, PATIENCE.1);
                 if took > 2 * QUICK {
                     self.window = (self.window - 1).max(1);
-                } else if took < QUICK && self.grows.is_none_or(|at| at <= now) {
+                } else if took < QUICK && self.grows <= now {
                     self.window = (self.window + 1).min(MAX_WINDOW);
-                    self.grows = self
-                        .grows
-                        .filter(|_| self.window < MAX_WINDOW)
-                        .map(|_| now + CAUTION);
                 }
                 return;
             }

@@ -28,6 +28,9 @@ pub struct Rule {
     pub(crate) suffix: String,
     /// A stamp from just before the rule was created. The rule applies only to later changes.
     pub(crate) since: u64,
+    /// If the rule was removed, the stamp of that change. A sender keeps such a rule for the changes up to it.
+    #[serde(skip)]
+    pub(crate) until: Option<u64>,
 }
 
 /// Returns the events that an event name in a rule selects. The metadata does not distinguish a put from a copy, so
@@ -58,7 +61,24 @@ impl Rule {
     pub(crate) fn sends(&self, event: &str, key: &str, stamp: u64) -> bool {
         self.is_about(key)
             && stamp > self.since
-            && self.events.iter().any(|name| meant_by(name).contains(&event))
+            && self.until.is_none_or(|until| stamp <= until)
+            && self.selects(event)
+    }
+
+    pub(crate) fn selects(&self, event: &str) -> bool {
+        self.events.iter().any(|name| meant_by(name).contains(&event))
+    }
+
+    /// Returns whether this rule selects every event that `other` selects.
+    fn covers(&self, other: &Rule) -> bool {
+        self.target_name() == other.target_name()
+            && other.prefix.starts_with(&self.prefix)
+            && other.suffix.ends_with(&self.suffix)
+            && other
+                .events
+                .iter()
+                .flat_map(|name| meant_by(name))
+                .all(|event| self.selects(event))
     }
 
     pub(crate) fn is_about(&self, key: &str) -> bool {
@@ -114,8 +134,8 @@ pub(crate) fn completed(mut rules: Vec<Rule>, old: &[Rule], now: u64) -> Result<
         } else if ids[..index].contains(&rule.id) {
             return Err(format!("two rules for events have the id {:?}", rule.id));
         }
-        // Inherit `since` from the old rules for this target, so that their pending events are still sent.
-        let earlier = old.iter().filter(|it| it.target_name() == rule.target_name());
+        // A rule that selects nothing new continues the old rule, so that its pending events are still sent.
+        let earlier = old.iter().filter(|it| it.covers(rule));
         rule.since = earlier.map(|it| it.since).min().unwrap_or(now);
     }
     Ok(rules)

@@ -4,6 +4,8 @@
 //! Invariant: for each key that has changed up to the stored cursor, the event for its last state has been delivered,
 //! or is stored beside the cursor.
 
+mod backlog;
+mod buckets;
 mod cursor;
 mod meanings;
 
@@ -15,12 +17,14 @@ use minfs_client::proto::v1::{ListObjectsRequest, ObjectVersion};
 use minfs_client::{ChangedPath, Client, Error, Kind, Moment, Node, Reason, Result, Watch};
 use tokio::time::{sleep, timeout};
 
+use self::backlog::Backlog;
+use self::buckets::Bucket;
 use self::cursor::Cursor;
 use self::meanings::PathMeaning;
 use crate::events::changes::{KeyChange, Listing, is_same_object};
 use crate::events::message;
-use crate::events::outbox::Subject;
-use crate::events::rules::{self, COMPLETED, CREATED, DELETED, MARKED, Rule};
+use crate::events::outbox::{Room, Subject};
+use crate::events::rules::{COMPLETED, CREATED, DELETED, MARKED};
 use crate::events::targets::Target;
 use crate::store::attributes::Attributes;
 use crate::store::delete::{ERASED, EVENTS};
@@ -30,7 +34,7 @@ use crate::store::settings::Versioning;
 /// The intervals at which the cursor is stored: (while events are being sent, while the sender is idle).
 const STORE_EVERY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
 
-/// An event that the receiver has refused for this long is dropped if its bucket has no rule for the target any more.
+/// An event that the receiver has refused for this long is dropped if its bucket is gone.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(600);
 
 /// The pause after each batch of changes, which lets further changes accumulate into the next batch.
@@ -59,15 +63,6 @@ const AT_ONCE: usize = 16;
 
 /// A bucket and a key.
 type Name = (String, String);
-
-/// A bucket that has rules for the target, or had such rules when it was deleted.
-struct Bucket {
-    node: Node,
-    rules: Vec<Rule>,
-    is_present: bool,
-    /// The stamp at which the bucket's last rule for the target was removed. Changes up to that stamp are still sent.
-    until: Option<u64>,
-}
 
 /// The kind of removal that an event reports.
 enum Removed {
@@ -98,6 +93,9 @@ pub(crate) struct Sender<'a> {
     /// The time at which the cursor is stored next. Queuing an event moves this time closer.
     store_due: Instant,
     buckets: HashMap<String, Bucket>,
+    /// When each bucket last lost a rule, for as long as it may have events of that rule.
+    edited: HashMap<String, Instant>,
+    backlogs: HashMap<String, Backlog>,
     waiting: HashMap<Name, UnsettledFile>,
     /// The stamps of changes after `done` whose events are already queued. The watch will report these changes too, and
     /// this map prevents duplicate events.
@@ -128,6 +126,8 @@ impl<'a> Sender<'a> {
             done: None,
             store_due: Instant::now() + STORE_EVERY.1,
             buckets: HashMap::new(),
+            edited: HashMap::new(),
+            backlogs: HashMap::new(),
             waiting: HashMap::new(),
             ahead: HashMap::new(),
         }
@@ -210,6 +210,7 @@ impl<'a> Sender<'a> {
             let is_behind = paths.len() >= MAX_PATHS;
             self.step(paths.into_values().collect()).await?;
             self.advance(&watch);
+            self.work_off_backlogs().await?;
             self.release().await?;
             self.target.note_progress();
             if self.store_due <= Instant::now() {
@@ -225,14 +226,17 @@ impl<'a> Sender<'a> {
         let done = watch.moment().number();
         self.done = Some(done);
         self.ahead.retain(|_, stamp| *stamp > done);
-        self.buckets
-            .retain(|_, bucket| bucket.until.is_none_or(|until| until > done));
     }
 
     async fn store_cursor(&mut self) {
         let (Some(done), outbox) = (self.done, &self.target.outbox) else {
             return;
         };
+        let waiting = self.waiting.values().map(|it| it.change.stamp - 1);
+        let queued = waiting
+            .chain(self.backlogs.values().map(Backlog::after))
+            .fold(done, u64::min);
+        self.tidy_rules(queued);
         for Subject { bucket, key, .. } in
             outbox.give_up(GIVE_UP_AFTER, |it| self.buckets.contains_key(&it.bucket))
         {
@@ -242,9 +246,8 @@ impl<'a> Sender<'a> {
             );
         }
         let (unsent, parked) = outbox.checkpoint();
-        let is_idle = outbox.is_empty();
-        let waiting = self.waiting.values().map(|it| it.change.stamp - 1);
-        let cursor = waiting.fold(unsent.min(done), u64::min);
+        let is_idle = outbox.is_empty() && self.backlogs.is_empty();
+        let cursor = unsent.min(queued);
         self.store_due = Instant::now()
             + match self.cursor.store(&self.client, self.target, cursor, parked).await {
                 Ok(()) if is_idle => STORE_EVERY.1,
@@ -254,70 +257,6 @@ impl<'a> Sender<'a> {
                     10 * STORE_EVERY.0
                 }
             };
-    }
-
-    /// Updates the known rules of a bucket from its directory `node`. `is_present` is false if `node` comes from the
-    /// history.
-    fn note_bucket(&mut self, node: Node, is_present: bool) {
-        if node.kind() != Kind::Directory || !self.target.takes(&node.name) {
-            return;
-        }
-        let mut rules = rules::of(&node);
-        rules.retain(|rule| rule.target_name() == self.target.name);
-        match self.buckets.get_mut(&node.name) {
-            // A new directory without rules has replaced the bucket. Keep the old rules, because the removals of the
-            // old bucket's keys must still be sent.
-            Some(old) if rules.is_empty() && old.node.inode != node.inode => old.is_present = false,
-            Some(old) if rules.is_empty() => old.until = old.until.or(Some(node.version)),
-            None if rules.is_empty() => {}
-            old => {
-                // Keep the earliest `since`, because MinIO's client `mc` changes a rule by removing it and adding
-                // another one.
-                let since = old.iter().flat_map(|it| &it.rules).map(|rule| rule.since).min();
-                rules
-                    .iter_mut()
-                    .for_each(|rule| rule.since = rule.since.min(since.unwrap_or(u64::MAX)));
-                self.buckets.insert(
-                    node.name.clone(),
-                    Bucket {
-                        node,
-                        rules,
-                        is_present,
-                        until: None,
-                    },
-                );
-            }
-        }
-    }
-
-    /// Reads the rules of all buckets, both at the cursor and at present. Returns the names of the buckets whose
-    /// directory has not been replaced in between.
-    async fn read_buckets(&mut self) -> Result<HashSet<String>> {
-        let (after, mut same) = (self.after(), HashSet::new());
-        let then = match self
-            .client
-            .at(Moment::of_change(after.max(1)))
-            .list(self.root())
-            .await
-        {
-            Err(error) if error.is_user_mistake() => Vec::new(),
-            then => then?,
-        };
-        let inodes = HashMap::<String, u64>::from_iter(then.iter().map(|it| (it.name.clone(), it.inode)));
-        let deleted = self
-            .client
-            .deleted(self.root())
-            .await?
-            .into_iter()
-            .filter(|it| it.until > after);
-        for node in then.into_iter().chain(deleted.filter_map(|it| it.node)) {
-            self.note_bucket(node, false);
-        }
-        for node in self.client.list(self.root()).await? {
-            same.extend((inodes.get(&node.name) == Some(&node.inode)).then(|| node.name.clone()));
-            self.note_bucket(node, true);
-        }
-        Ok(same)
     }
 
     /// Finds the changes since the cursor by listing all keys. This is the fallback when no MetaServer remembers which
@@ -478,7 +417,6 @@ impl<'a> Sender<'a> {
             let rules = self
                 .buckets
                 .get(&it.bucket)
-                .filter(|bucket| bucket.until.is_none_or(|until| it.stamp <= until))
                 .map_or(&[][..], |bucket| &bucket.rules);
             // A page of the watch may be older than a listing that was read before it.
             let is_outdated = self
@@ -597,8 +535,11 @@ impl<'a> Sender<'a> {
             }
         }
         let room = MAX_AHEAD.saturating_sub(self.ahead.len());
+        let queued = changes
+            .iter()
+            .filter(|it| !self.backlogs.contains_key(&it.bucket));
         self.ahead
-            .extend(changes.iter().take(room).map(|it| (name_of(it), it.stamp)));
+            .extend(queued.take(room).map(|it| (name_of(it), it.stamp)));
         Ok(())
     }
 
@@ -635,7 +576,7 @@ impl<'a> Sender<'a> {
         };
         let message = (events.iter().copied().find_map(wanted))
             .map(|(event, rule)| message::of(change, event, id.as_deref(), &rule.id, self.region));
-        while message.is_some() && self.target.outbox.is_full() {
+        while message.is_some() && self.target.outbox.room_for(&change.bucket) == Room::Full {
             sleep(TICK).await;
         }
         self.store_due = self.store_due.min(Instant::now() + STORE_EVERY.0);
@@ -643,6 +584,16 @@ impl<'a> Sender<'a> {
         // The change may have happened before its stamp, so hold the cursor at its current position until the event is
         // delivered.
         let stamp = change.stamp.min(self.after() + 1);
+        if message.is_some()
+            && self.target.outbox.room_for(&bucket) == Room::FullOfRefused
+            && self
+                .backlogs
+                .entry(bucket.clone())
+                .or_default()
+                .skip(stamp.saturating_sub(1))
+        {
+            return;
+        }
         self.target
             .outbox
             .replace(Subject { bucket, key, erased }, message, Some(stamp));

@@ -67,7 +67,7 @@ fn rule_of(sent: QueueConfiguration) -> S3Result<Rule> {
         events: sent.events.into_iter().map(String::from).collect(),
         prefix: prefix.unwrap_or_default(),
         suffix: suffix.unwrap_or_default(),
-        since: 0,
+        ..Rule::default()
     })
 }
 

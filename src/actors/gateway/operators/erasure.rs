@@ -39,7 +39,9 @@ pub(super) async fn get(
             counters.next_block,
         )
     };
+    let capacity: f64 = takers(&reports).map(|report| report.total_capacity as f64).sum();
     Ok(GetErasureCodingResponse {
+        reserved_bytes: (capacity * backend.settings.min_free) as u64,
         scheme: counters
             .erasure
             .map(|it| it.scheme.to_string())

@@ -508,6 +508,7 @@ fn settings(name: &str, addr: SocketAddr) -> GatewaySettings {
         slow_request: None,
         replication: 3,
         min_write_replicas: 2,
+        min_free: 0.1,
         backup_to: None,
         at_rest: Default::default(),
         backup_key_file: None,

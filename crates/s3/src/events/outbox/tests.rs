@@ -158,7 +158,8 @@ async fn one_bad_event_holds_back_no_other_and_survives_a_restart() {
             "{:?}",
             others.last()
         );
-        assert!((5..40).contains(&of_bad.len()), "{}", of_bad.len());
+        let most = 10 + 3600 / (RETRIES.1 / 2).as_secs() as usize;
+        assert!((5..most).contains(&of_bad.len()), "{}", of_bad.len());
         assert_eq!((left(&outbox), outbox.failures().0), (vec!["1".to_owned()], 1));
 
         let ((cursor, parked), next) = (outbox.checkpoint(), Outbox::default());
@@ -205,4 +206,54 @@ async fn retry_after_is_obeyed_and_an_outage_ends_at_once() {
         "{}",
         requests.len()
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_minute_after_any_trouble_the_pace_is_full_again() {
+    const FINE: Answer = (SECOND, Ok(()));
+    let troubles: [fn(&str, Duration) -> Answer; 4] = [
+        |_, at| {
+            if at < 600 * SECOND {
+                (40 * SECOND, Ok(()))
+            } else {
+                FINE
+            }
+        },
+        |_, at| {
+            if (590..600).contains(&at.as_secs()) {
+                (9999 * SECOND, Ok(()))
+            } else {
+                FINE
+            }
+        },
+        |_, at| {
+            if at < 600 * SECOND {
+                (SECOND, Err(DeliveryFailure::Refused))
+            } else {
+                FINE
+            }
+        },
+        |_, at| {
+            if at < 600 * SECOND {
+                (SECOND, Err(DeliveryFailure::Unavailable(None)))
+            } else {
+                FINE
+            }
+        },
+    ];
+    for (number, trouble) in troubles.into_iter().enumerate() {
+        let requests = deliver(&outbox(12_000), 100, 670, trouble).await;
+        let last = requests.iter().filter(|(_, at)| *at >= 660 * SECOND).count();
+        assert!(last >= 150, "trouble {number}: {last} requests in ten seconds");
+    }
+    let outbox = outbox(2);
+    deliver(&outbox, 1, 3660, |key, at| {
+        if key == "1" && at < 3600 * SECOND {
+            (SECOND, Err(DeliveryFailure::Refused))
+        } else {
+            FINE
+        }
+    })
+    .await;
+    assert!(outbox.is_empty());
 }

@@ -57,6 +57,7 @@ mod pieces;
 mod quotas;
 mod rules;
 mod scans;
+mod sign_on;
 mod size;
 mod soundness;
 mod soundness_of_mounts;
