@@ -202,6 +202,7 @@ impl Node {
         let removed = watch::Sender::new(false);
         let was_removed = removed.subscribe();
         let ports = MembershipPorts {
+            is_standalone: standalone,
             space: actors.raft_node.clone().recipient(),
             requests,
             removed,

@@ -145,7 +145,7 @@ wordings! {
             "there are {most} snapshots: delete one before {text} is created";
         LimitReached: too_many_of_user(most, what, text) = "a user can have at most {most} {what}: {text}";
         LimitReached: too_many_sessions(most) = "there can be at most {most} sessions";
-        LimitReached: too_many_of_session(most, what) = "a session can have at most {most} {what}";
+        LimitReached: too_many_of_session(most, text) = "a session can have at most {most} {text}";
         LimitReached: no_lease() = "the lease is declined";
         LimitReached: too_deep(most, path) = "a tree can have at most {most} levels of directories: {path}";
         LimitReached: too_much_work() =

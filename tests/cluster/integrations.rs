@@ -64,6 +64,11 @@ fn waste() {
 }
 
 #[test]
+fn limits() {
+    run(&["test_limits"]);
+}
+
+#[test]
 fn volumes() {
     run(&["test_volumes"]);
 }

@@ -80,8 +80,8 @@ class OneServer(unittest.TestCase):
         self.site.minfs("user", "token", "corp.anna", "--to", token)
 
         def outcomes():
-            command = [servers.PROGRAMS / "minfs", "cat", "/shared/a"]
-            by_token = subprocess.run(command, env=self.site.environment | {"MINFS_TOKEN_FILE": token}, capture_output=True)
+            command = [servers.PROGRAMS / "minfs", *self.site.options, "cat", "/shared/a"]
+            by_token = subprocess.run(command, env=servers.ENVIRONMENT | {"MINFS_TOKEN_FILE": token}, capture_output=True)
             return doors[0]() | doors[1]() | {by_token.returncode == 0}
 
         others = [RULES[0] | {"claims": {"groups": "others"}}, RULES[5] | {"claims": {"groups": "others"}}]

@@ -17,6 +17,7 @@ use crate::policy::actions::Action;
 use crate::policy::document::Policy;
 pub use crate::policy::quirks::Quirk;
 use crate::store::directories::set_attributes;
+use crate::store::packed_rules::PackedRules;
 use crate::store::rules::{Expiration, Filter, MAX_RULES, RawRules};
 use crate::store::settings::{BucketSettings, Versioning};
 use crate::store::{access, buckets};
@@ -428,7 +429,12 @@ impl Wanted {
             true => "lifecycle rules, by which ALL objects expire",
             false => "lifecycle rules",
         };
-        steps.extend(present.attribute(what, LIFECYCLE, lifecycle, self.lifecycle.is_some()));
+        steps.extend(present.attribute(
+            what,
+            LIFECYCLE,
+            lifecycle.map(PackedRules::of),
+            self.lifecycle.is_some(),
+        ));
         steps.extend(
             present
                 .notifications(self.notifications.as_ref())

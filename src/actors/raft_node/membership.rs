@@ -115,6 +115,8 @@ pub struct MembershipPorts {
     pub format: ClusterFormat,
     /// The state, which says whether encryption is required.
     pub state: StateReader,
+    /// Whether the members are the disks of one `minfs server`.
+    pub is_standalone: bool,
     /// Why this node would not meet a requirement for encryption at rest. See [`FoundPeer::lacks_encryption`].
     pub lacks_encryption: Option<String>,
 }
@@ -395,7 +397,9 @@ impl Membership {
         let members = self.members(&metrics, found, cluster).await;
         let change = next_change(&metrics, &members, &mut self.progress);
         let format = *self.ports.format.borrow();
-        if let Some(change) = change.or_else(|| raise_format(&metrics, &members, format)) {
+        if let Some(change) =
+            change.or_else(|| raise_format(&metrics, &members, format, self.ports.is_standalone))
+        {
             self.log_throttled(log::Level::Info, change.to_string());
             if let Err(error) = self.make(change).await {
                 log::warn!("the membership was not changed; the next check tries again: {error:?}");

@@ -26,8 +26,11 @@ use super::connection::{Connection, Stop};
 use super::metrics::Reason;
 use super::socket::Socket;
 
-/// The maximum size of a request's headers, in bytes.
+/// The size up to which a request's headers are accepted, in bytes. hyper's buffer may grow to twice this size.
 const MAX_HEADERS: usize = 64 << 10;
+
+/// The maximum number of a request's headers. The 2 KiB of an S3 object's metadata can be about 1,000 of them.
+const MAX_HEADER_FIELDS: usize = 1200;
 
 /// How long a closing connection waits for more bytes while it discards the rest of a request's body.
 const SILENT_AT_END: Duration = Duration::from_secs(2);
@@ -73,6 +76,7 @@ pub fn serve(
         .timer(TokioTimer::new())
         .header_read_timeout(limits.headers)
         .max_buf_size(MAX_HEADERS)
+        .max_headers(MAX_HEADER_FIELDS)
         .keep_alive(limits.keep_alive)
         .serve_connection(socket, service);
     Box::pin(async move {

@@ -26,6 +26,7 @@ use crate::policy::document::Policy;
 use crate::policy::quirks::Quirk;
 use crate::store::directories::{require, set_attributes};
 use crate::store::error::StoreError;
+use crate::store::packed_rules::PackedRules;
 use crate::store::rules::RawRules;
 use crate::store::settings::Cors;
 use crate::store::{access, buckets};
@@ -471,6 +472,6 @@ async fn lifecycle(run: &Run) -> Result<Setting> {
     all.complete(String::new)?;
     Ok(Setting::Attribute(
         LIFECYCLE,
-        json!(Some(all).filter(|all| !all.rules.is_empty())),
+        json!(Some(all).filter(|all| !all.rules.is_empty()).map(PackedRules::of)),
     ))
 }

@@ -11,6 +11,7 @@ use crate::store::access;
 use crate::store::directories::{create_directory, delete, set_attributes};
 use crate::store::error::{Result, StoreError};
 use crate::store::list::{self, ListParameters};
+use crate::store::packed_rules::PackedRules;
 use crate::store::rules::RawRules;
 use crate::store::session::Session;
 use crate::store::settings::{BucketSettings, Versioning, bucket_attributes};
@@ -85,7 +86,13 @@ pub(crate) async fn set_lifecycle(session: &Session, bucket: &str, rules: Option
     {
         session.check_administers(bucket).await?;
     }
-    set_bucket(session, bucket, bucket_attributes::LIFECYCLE, rules).await
+    set_bucket(
+        session,
+        bucket,
+        bucket_attributes::LIFECYCLE,
+        rules.cloned().map(PackedRules::of).as_ref(),
+    )
+    .await
 }
 
 /// Creates a bucket. An ACL or object lock is applied atomically with the creation.

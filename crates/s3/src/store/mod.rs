@@ -55,6 +55,7 @@ pub(crate) mod lifecycle;
 pub(crate) mod list;
 pub(crate) mod lock;
 pub(crate) mod objects;
+pub(crate) mod packed_rules;
 pub(crate) mod rename;
 pub(crate) mod rules;
 pub(crate) mod sealed;

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::policy::access::Access;
 use crate::policy::quirks::Quirk;
+use crate::store::packed_rules::PackedRules;
 use crate::store::rules::RawRules;
 
 /// The names of the extended attributes that store the settings on a bucket's directory.
@@ -83,7 +84,7 @@ impl BucketSettings {
         Self {
             versioning: Versioning::of(node),
             cors: setting(node, bucket_attributes::CORS),
-            lifecycle: setting(node, bucket_attributes::LIFECYCLE),
+            lifecycle: setting(node, bucket_attributes::LIFECYCLE).and_then(PackedRules::unpack),
             tags: setting(node, bucket_attributes::TAGS),
             access: Access::of_bucket(node),
             sends_events: node.extended.contains_key(bucket_attributes::NOTIFICATION),

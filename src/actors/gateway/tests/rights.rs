@@ -276,7 +276,12 @@ impl Secured {
                 session: String::new()
             })),
             Rpc::SetSignOnRules => {
-                ask!(admin.set_sign_on_rules(minfs_proto::admin::SetSignOnRulesRequest::default()))
+                ask!(
+                    admin.set_sign_on_rules(minfs_proto::admin::SetSignOnRulesRequest {
+                        rules: None,
+                        only_compares: true
+                    })
+                )
             }
             Rpc::SignIn => ask!(admin.sign_in(minfs_proto::admin::SignInRequest::default())),
             Rpc::OfferBlocks => {

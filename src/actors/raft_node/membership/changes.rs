@@ -113,15 +113,17 @@ pub(super) fn next_change(
 
 /// Returns a change that raises the state's format above the current format `now`, if every member can read a newer
 /// one. A member that does not answer blocks this until it is removed, because it may come back with an older release.
+/// That is not so if `is_one_program` says that this program starts all members.
 pub(super) fn raise_format(
     metrics: &RaftMetrics<TypeConfig>,
     found: &[FoundPeer],
     now: u32,
+    is_one_program: bool,
 ) -> Option<MembershipStep> {
     let membership = metrics.membership_config.membership();
     let readable = membership.nodes().map(|(id, _)| {
         let peer = found.iter().find(|peer| peer.incarnation == *id);
-        peer.map_or(0, |peer| peer.format)
+        peer.map_or(if is_one_program { FORMAT } else { 0 }, |peer| peer.format)
     });
     let format = readable.min()?.min(FORMAT);
     (format > now).then_some(MembershipStep::RaiseFormat(format))

@@ -128,7 +128,7 @@ fn learners_of_old_incarnations_are_removed() {
 #[test]
 fn the_format_is_raised_when_every_member_can_read_a_newer_one() {
     let metrics = metrics(&[(1, "a", true), (2, "b", true), (3, "c", false)], 9, &[]);
-    let raised = |found: &[FoundPeer], now| raise_format(&metrics, found, now);
+    let raised = |found: &[FoundPeer], now| raise_format(&metrics, found, now, false);
     let mut all = [found("a", 1), found("b", 2), found("c", 3)];
     assert_eq!(
         raised(&all, OLDEST_FORMAT),
