@@ -1,6 +1,6 @@
-//! The gateway's cache of bucket settings, which saves most requests a call to the MetaServers.
+//! The gateway's cache of bucket settings and users, which saves most requests a call to the MetaServers.
 //!
-//! Invariant: a change made through this gateway applies to every request that begins afterwards. Any other change
+//! Invariant: a change to a bucket through this gateway applies to every request that begins afterwards. Any other change
 //! applies after at most [`KNOWN_FOR`].
 
 use std::collections::{HashMap, HashSet};
@@ -17,6 +17,14 @@ pub const KNOWN_FOR: Duration = Duration::from_secs(1);
 
 /// The maximum memory for cached bucket settings, in bytes.
 const MAX_KNOWN: usize = 32 << 20;
+
+#[derive(Default)]
+pub(super) struct KnownUsers {
+    pub(super) since: Option<Instant>,
+    pub(super) names: HashMap<String, bool>,
+    pub(super) by_uid: HashMap<u32, Option<String>>,
+    pub(super) are_several: Option<bool>,
+}
 
 #[derive(Default)]
 pub(super) struct KnownBuckets {

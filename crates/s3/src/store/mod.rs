@@ -12,28 +12,30 @@
 //! 4. `sealed`: content that is encrypted with a customer's key (SSE-C)
 //! 5. `attributes`: the S3 attributes that are stored with an object
 //! 6. `rules`: lifecycle rules and their validation
-//! 7. `settings`: the settings that are stored with a bucket
-//! 8. `known`: the gateway's cache of bucket settings and users
-//! 9. `session`: access to the store with the rights of one user
-//! 10. `directories`: creates and removes the parent directories of objects
-//! 11. `list`: lists the objects of a bucket
-//! 12. `objects`: finds and reads an object
-//! 13. `versions`: versions and delete markers
-//! 14. `lock`: retentions and legal holds
-//! 15. `conditions`: the preconditions of a write
-//! 16. `folders`: objects whose key ends with a slash
-//! 17. `write`: puts objects
-//! 18. `append`: appends to objects
-//! 19. `copy`: copies objects
-//! 20. `delete`: deletes objects and versions
-//! 21. `rename`: renames objects
-//! 22. `fields`: changes the tags and the ACL of an object
-//! 23. `access`: changes the policy and the ACL of a bucket
-//! 24. `uploads`: multipart uploads and their parts
-//! 25. `copy_part`: creates a part from a range of an object
-//! 26. `complete`: assembles an object from its parts
-//! 27. `buckets`: creates, configures and deletes buckets
-//! 28. `lifecycle`: applies lifecycle rules
+//! 7. `packed_rules`: compresses long lists of lifecycle rules
+//! 8. `settings`: the settings that are stored with a bucket
+//! 9. `known`: the gateway's cache of bucket settings and users
+//! 10. `session`: access to the store with the rights of one user
+//! 11. `users`: looks up the names of users
+//! 12. `directories`: creates and removes the parent directories of objects
+//! 13. `list`: lists the objects of a bucket
+//! 14. `objects`: finds and reads an object
+//! 15. `versions`: versions and delete markers
+//! 16. `lock`: retentions and legal holds
+//! 17. `conditions`: the preconditions of a write
+//! 18. `folders`: objects whose key ends with a slash
+//! 19. `write`: puts objects
+//! 20. `append`: appends to objects
+//! 21. `copy`: copies objects
+//! 22. `delete`: deletes objects and versions
+//! 23. `rename`: renames objects
+//! 24. `fields`: changes the tags and the ACL of an object
+//! 25. `access`: changes the policy and the ACL of a bucket
+//! 26. `uploads`: multipart uploads and their parts
+//! 27. `copy_part`: creates a part from a range of an object
+//! 28. `complete`: assembles an object from its parts
+//! 29. `buckets`: creates, configures and deletes buckets
+//! 30. `lifecycle`: applies lifecycle rules
 
 pub(crate) mod access;
 pub(crate) mod append;

@@ -13,9 +13,8 @@ use minfs_client::{Client, Error, Kind, Node, Operation, Reason, Target};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::store::error::{Result, StoreError};
-use crate::store::known::{KnownBuckets, needed_of};
+use crate::store::known::{KnownBuckets, KnownUsers, needed_of};
 use crate::store::settings::BucketSettings;
-use crate::store::users::KnownUsers;
 
 /// The maximum number of attempts when concurrent requests change the same objects or directories.
 pub(crate) const TRIES: usize = 8;

@@ -9,16 +9,8 @@ use minfs_client::proto::admin::{FindUsersRequest, FindUsersResponse};
 use minfs_client::proto::limits::MAX_FOUND_USERS;
 
 use super::error::Result;
-use super::known::KNOWN_FOR;
+use super::known::{KNOWN_FOR, KnownUsers};
 use super::session::Store;
-
-#[derive(Default)]
-pub(super) struct KnownUsers {
-    since: Option<Instant>,
-    names: HashMap<String, bool>,
-    by_uid: HashMap<u32, Option<String>>,
-    are_several: Option<bool>,
-}
 
 impl Store {
     fn fresh_users(&self) -> MutexGuard<'_, KnownUsers> {
