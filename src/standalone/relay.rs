@@ -55,7 +55,7 @@ impl Relay {
     /// Serves until `stop` completes, and then closes all connections immediately. That is safe, because clients retry
     /// their requests.
     pub fn serve(self, listener: TcpListener, stop: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
-        // A relayed connection takes three file descriptors. Half of all stay for S3, the console and the blocks.
+        // A relayed connection takes three file descriptors. The relay may use half of the limit of open files.
         let connections = CONNECTIONS.min(usize::try_from(allow_open_files() / 6).unwrap_or(usize::MAX));
         if connections < CONNECTIONS {
             log::warn!(

@@ -327,7 +327,7 @@ fn name_of<'p>(path: &'p str, attributes: &Attributes) -> (&'p str, OsString) {
 
 /// Creates a hidden directory in `dir`, and returns it with the lock that shows that it is in use.
 fn create_hidden(dir: &Path) -> io::Result<(TempDir, File)> {
-    // Until the directory is locked, another extraction can take it for abandoned. Each does so at most once.
+    // Another extraction can delete the directory before it is locked. The loop ends, because each cleans up only once.
     loop {
         let hidden = tempfile::Builder::new()
             .prefix(HIDDEN)

@@ -38,7 +38,7 @@ pub struct Startup {
     pub problems: Problems,
     /// The id of the gateway's own access key. That key takes precedence over a user's key with the same id.
     pub own_key: Option<String>,
-    /// Whether the cluster's rules of single sign-on are still to be deleted, because its only gateway has none.
+    /// Whether this gateway must still delete the cluster's sign-on rules. It does so if it is the only one and has no rules.
     pub turns_sign_on_off: bool,
     files: GatewayFiles,
     root: String,

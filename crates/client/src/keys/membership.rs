@@ -1,5 +1,5 @@
 //! A person's *membership*, in which release 0.6.0 records the sign-on rules that her latest tokens matched. The
-//! MetaServers read it for the keys of that release. MinFS does not write it; the functions that do are a released API.
+//! MetaServers read it for the keys of that release. The functions that write it remain only for compatibility.
 //!
 //! The record is the secret of a hidden access key of the user. Each version is a key with the next number in its id.
 //!
