@@ -5,6 +5,7 @@ import json
 import os
 import re
 import socket
+import struct
 import subprocess
 import unittest
 from datetime import UTC, datetime, timedelta
@@ -16,6 +17,9 @@ PROTO = servers.ROOT / "src/proto/minfs.proto"
 CALLS = {name: types for name, *types in re.findall(r"rpc (\w+)\((\w+)\) returns \((?:stream )?(\w+)\)", PROTO.read_text())}
 KIB, MIB = 1 << 10, 1 << 20
 INVALID, INVALID_STATUS = "invalid_argument", "3"
+# The frames and flags of HTTP/2.
+DATA, HEADERS, SETTINGS, WINDOW_UPDATE = 0, 1, 4, 8
+END_STREAM, END_HEADERS = 1, 4
 
 
 def protoc(option, data):
@@ -60,11 +64,42 @@ def on(path, operation, fields=""):
     return f"{operation} {{ {target(path)} {fields} }}"
 
 
+def number_in(response, field):
+    return int(re.search(rf"\b{field}: (\d+)", response)[1])
+
+
+def in_new_session(operation):
+    session = number_in(call("Change", request("open_session {}")), "inode")
+    return refusal_in(call("ChangeInSession", f"session: {session} number: 1 steps {{ time {{ ms: 1 }} operation {{ {operation} }} }}"))
+
+
 def write(path, fields):
     """Creates a file, and writes to it in a new session."""
-    inode, session = (re.search(r"inode: (\d+)", call("Change", request(one)))[1] for one in (on(path, "create"), "open_session {}"))
-    step = f"time {{ ms: 1 }} operation {{ write {{ file {{ {target(path)} inode: {inode} }} {fields} }} }}"
-    return refusal_in(call("ChangeInSession", f"session: {session} number: 1 steps {{ {step} }}"))
+    inode = number_in(call("Change", request(on(path, "create"))), "inode")
+    return in_new_session(f"write {{ file {{ {target(path)} inode: {inode} }} {fields} }}")
+
+
+def frame(kind, flags, stream, payload=b""):
+    return len(payload).to_bytes(3) + bytes([kind, flags]) + stream.to_bytes(4) + payload
+
+
+def accepted_watches(count):
+    """Opens watches on one connection, each after the response to the one before, and counts those that stay open."""
+    host, port = servers.standalone().said["minfs"].split(":")
+    fields = {":method": "POST", ":scheme": "http", ":path": "/minfs.v1.FileSystem/Watch", "content-type": "application/grpc"}
+    head = "".join(f"\0{len(name):c}{name}{len(value):c}{value}" for name, value in fields.items()).encode()
+    message, accepted = encoded("Watch", target("/")), 0
+    with socket.create_connection((host, port), timeout=90) as connection, connection.makefile("rb") as frames:
+        connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(SETTINGS, 0, 0) + frame(WINDOW_UPDATE, 0, 0, MIB.to_bytes(4)))
+        for stream in range(1, 2 * count, 2):
+            body = frame(DATA, END_STREAM, stream, b"\0" + len(message).to_bytes(4) + message)
+            connection.sendall(frame(HEADERS, END_HEADERS, stream, head) + body)
+            kind = answered = None
+            while (kind, answered) != (HEADERS, stream):
+                length, kind, flags, answered = struct.unpack(">3sBBI", frames.read(9))
+                frames.read(int.from_bytes(length))
+            accepted += not flags & END_STREAM
+    return accepted
 
 
 def long_path(length, number=0):
@@ -124,7 +159,7 @@ class Files(Limits):
         # src/actors/gateway/tests/bounds.rs tries one byte more.
         self.assertIsNone(change(on("/padded", "create")) or of_size(MIB))
         self.site.put("/part", bytes(20 * KIB))
-        block = int(re.search(r"block_size: (\d+)", call("Locate", target("/part")))[1])
+        block = number_in(call("Locate", target("/part")), "block_size")
         part = 'parts { file { file { path: "/part" } } }'
         self.check(
             ("operations", 1000, INVALID_STATUS, lambda n: change(*[on("/part", "set_attributes", "attributes { mode: 384 }")] * n)),
@@ -144,6 +179,31 @@ class Files(Limits):
                     page = call(name, target("/pages") + "limit: 1000")
                     self.assertEqual((page.count(entry), "\nnext" in page), (1000, 1000 in numbers))
         self.assertEqual(len(self.site.minfs("ls", "/pages").splitlines()), 1001)
+
+    def test_pages_of_locations(self):
+        def located_files(*counts):
+            return call("LocateEach", "".join(f"files {{ {target(f'/blocks{n}')} }}" for n in counts)).count("located {")
+
+        self.site.put("/blocks1", bytes(20 * KIB))
+        block = number_in(call("Locate", target("/blocks1")), "block_size")
+        for count in (1024, 1025, 9999):
+            path, size = f"/blocks{count}", count * block
+            allocated = call("Change", request(on(path, "allocate", f"size: {size}")))
+            fields = f"size: {size} inode: {number_in(allocated, 'inode')} first_block: {number_in(allocated, 'id')}"
+            self.assertIsNone(change(on(path, "finalize", fields)))
+            self.assertEqual(call("Locate", f"{target(path)} range {{ offset: 0 length: {size} }}").count("blocks {"), 1024)
+        self.assertEqual(located_files(9999, 1, 1), 2)
+
+    def test_watches(self):
+        self.assertEqual(accepted_watches(4097), 4096)
+
+    def test_the_depth_of_a_leased_directory(self):
+        def lease(depth):
+            inode = number_in(call("Stat", target("/deep" * depth)), "inode")
+            return in_new_session(f"lease {{ take {{ directory: {inode} }} }}")
+
+        self.site.minfs("mkdir", "-p", "/deep" * 64)
+        self.check(("levels below the root", 63, "limit_reached", lease))
 
     def test_hard_links_in_a_mount(self):
         (file := sites.mount(self, self.site) / "linked").touch()
@@ -243,9 +303,10 @@ class S3(Limits):
         def delete(count):
             return self.send("delete_objects", Delete={"Objects": [{"Key": f"{n:01024}"} for n in range(count)]})
 
-        def headers(size):
+        def headers(size, fields=2):
+            head = b"GET /minio/health/live HTTP/1.1\r\nHost: localhost" + b"".join(b"\r\nField-%d: x" % n for n in range(fields - 1))
             with socket.create_connection((self.site.host, 9000), timeout=90) as connection:
-                connection.sendall(b"GET /minio/health/live HTTP/1.1\r\nHost: localhost\r\nPadding: ".ljust(size - 4, b"x") + b"\r\n\r\n")
+                connection.sendall(head.ljust(size - 4, b"x") + b"\r\n\r\n")
                 status = int(connection.makefile("rb").readline().split()[1])
             return None if status == 200 else status
 
@@ -253,6 +314,7 @@ class S3(Limits):
         self.check(
             ("part number", 10_000, "InvalidArgument", lambda n: self.send("upload_part", Key="key", UploadId=upload, PartNumber=n)),
             ("deleted keys", 1000, "MalformedXML", delete),
+            ("header fields", 1200, 431, lambda n: headers(64 * KIB, n)),
         )
         self.assertEqual([headers(64 * KIB), headers(128 * KIB + 1)], [None, 431])
         markers = self.s3.get_paginator("list_object_versions").paginate(Bucket=self.bucket)
