@@ -127,6 +127,10 @@ groups:
         annotations: { summary: "{{ $labels.instance }} makes no backups" }
 
       # --- events arrive ---
+      - alert: MinfsFollowerBehind
+        expr: minfs_follower_lag_seconds > 300
+        labels: { severity: ticket }
+        annotations: { summary: "The copy at the second site is {{ $value | humanizeDuration }} behind" }
       - alert: MinfsEventsStuck
         expr: minfs_s3_events_stuck_seconds > 600
         labels: { severity: ticket }

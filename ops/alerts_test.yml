@@ -29,6 +29,7 @@ tests:
       - { series: minfs_blocks_held_back, values: "1x60" }
       - { series: 'minfs_s3_events_stuck_seconds{target="hook"}', values: "0+30x60" }
       - { series: 'minfs_s3_events_lost_timestamp_seconds{target="hook"}', values: "60x60" }
+      - { series: minfs_follower_lag_seconds, values: "0+60x60" }
       - { series: 'minfs_backup_failed{instance="m1"}', values: "0x60" }
       - { series: 'minfs_backup_age_seconds{instance="m1"}', values: "7300x60" }
       - { series: 'minfs_backup_every_seconds{instance="m1"}', values: "3600x60" }
@@ -63,6 +64,7 @@ tests:
           - { labels: '{alertname="MinfsEncryptionKeyLost"}', value: 1 }
           - { labels: '{alertname="MinfsEventsLost"}', value: 1 }
           - { labels: '{alertname="MinfsEventsStuck"}', value: 1 }
+          - { labels: '{alertname="MinfsFollowerBehind"}', value: 1 }
           - { labels: '{alertname="MinfsHeartbeatsRefused"}', value: 1 }
           - { labels: '{alertname="MinfsHistoryShort"}', value: 1 }
           - { labels: '{alertname="MinfsNoBackup"}', value: 3 }
@@ -115,6 +117,7 @@ tests:
       - { series: minfs_s3_events_stuck_seconds, values: "0+30x10 0x50" }
       - { series: minfs_s3_events_lost_timestamp_seconds, values: "0x60" }
       # One try fails, and the next one does not.
+      - { series: minfs_follower_lag_seconds, values: "8x60" }
       - { series: minfs_backup_failed, values: "0x10 1x10 0x40" }
       - { series: minfs_backup_age_seconds, values: "3700x60" }
       - { series: minfs_backup_every_seconds, values: "3600x60" }

@@ -68,6 +68,8 @@ pub struct Monitor {
     pub keep_past: Duration,
     /// The status of scheduled backups. It is `None` if no backups are scheduled, or if this node is not the leader.
     pub backups: watch::Receiver<Option<BackupStatus>>,
+    /// The reports of `minfs backup follow`.
+    pub followers: crate::actors::followers::Followers,
 }
 
 impl Monitored for Monitor {
@@ -128,6 +130,7 @@ impl Monitored for Monitor {
             let reports = reports.filter(|reports| reports.generation > 0);
             if let (Some(reports), Some(orders), Some(upkeep)) = (reports, orders, upkeep) {
                 data_servers(&mut registry, &reports);
+                followers(&mut registry, self.followers.all(&self.state).unwrap_or_default());
                 replicas(&mut registry, &orders, &upkeep);
                 if let Err(error) = self.files(&mut registry, &upkeep) {
                     log::error!("the metrics of files cannot be read: {error}");
@@ -353,6 +356,21 @@ fn fault_tolerance(registry: &mut Registry, tolerance: &Tolerance) {
     registry.register("fault_tolerance", help, Labeled::from_iter(losses));
     let help = "1 if a single failure would lose files or stop the cluster; minfs cluster says what to do";
     gauge(registry, "at_risk", help, tolerance.at_risk.into());
+}
+
+fn followers(registry: &mut Registry, all: Vec<minfs_proto::admin::Follower>) {
+    let lags = all.into_iter().map(|it| {
+        (
+            vec![("user", it.user)],
+            ConstGauge::new(it.behind_ms as f64 / 1000.0),
+        )
+    });
+    registry.register_with_unit(
+        "follower_lag",
+        minfs_backup::LAG_HELP,
+        Unit::Seconds,
+        Labeled::from_iter(lags),
+    );
 }
 
 fn backups(registry: &mut Registry, status: &BackupStatus) {

@@ -178,6 +178,7 @@ fn the_package_has_programs_that_run_and_what_their_units_need() {
     }
     for file in [
         "lib/systemd/system/dataserver@.service",
+        "lib/systemd/system/minfs-follow.service",
         "lib/systemd/system/minfs-mount@.service",
         "lib/systemd/system/minfs-s3.service",
         "lib/systemd/system/minfs-server.service",

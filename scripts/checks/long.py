@@ -87,6 +87,12 @@ def all_parts(full: bool) -> dict[str, Part]:
             tools="fuse network ext4 office",
             root=True,
         ),
+        "second-site": Part(
+            "a follower through random kills and cuts, also at 10 Mbit/s; its lag; PostgreSQL from each step",
+            ignored(cluster, "hardware::second_site"),
+            tools="fuse network workloads",
+            root=True,
+        ),
         "disks": Part(
             "a server with several loop devices; more seeds for the simulation of erasure coding, and faults while it codes",
             ignored(cluster, "hardware::several_disks"),

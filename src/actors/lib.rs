@@ -27,6 +27,7 @@ use actix::{Actor, AsyncContext, Context, Handler, Message};
 pub mod auditor;
 pub mod data_servers;
 pub mod delivery;
+pub mod followers;
 pub mod gateway;
 pub mod key_uses;
 pub mod proposer;

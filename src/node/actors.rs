@@ -14,6 +14,7 @@ use super::core::Core;
 use crate::actors::auditor::AuditorActor;
 use crate::actors::data_servers::allocation::AllocationPlanner;
 use crate::actors::data_servers::{DataServersActor, DataServersSettings};
+use crate::actors::followers::Followers;
 use crate::actors::gateway::{
     self, AuditorClient, GatewayActor, GatewayNeighbours, GatewaySettings, MembershipClient, RaftNodeClient,
     RegistryClient, SchedulerClient, StoreClient,
@@ -73,9 +74,17 @@ impl Actors {
         )
         .start();
         let backups = start_backups(core, &leadership);
-        let surveyor = start_surveyor(core, &raft_node, &data_servers, backups.clone());
+        let followers = Followers::default();
+        let surveyor = start_surveyor(
+            core,
+            &raft_node,
+            &data_servers,
+            backups.clone(),
+            followers.clone(),
+        );
         let calls = gateway::count_calls();
         let monitor = Monitor {
+            followers: followers.clone(),
             leadership: leadership.clone(),
             await_read: raft_node.clone().recipient(),
             get_status: raft_node.clone().recipient(),
@@ -94,6 +103,7 @@ impl Actors {
         start_deliveries(core, &raft_node, &leadership);
         start_sealer(core, &raft_node, &data_servers, &leadership);
         let neighbours = GatewayNeighbours {
+            followers,
             key_uses: KeyUses::start(core.reader.clone(), raft_node.clone().recipient()),
             leadership,
             members: core.members.subscribe(),
@@ -273,6 +283,7 @@ fn start_surveyor(
     raft_node: &Addr<RaftNodeActor>,
     data_servers: &Addr<DataServersActor>,
     backups: watch::Receiver<Option<BackupStatus>>,
+    followers: Followers,
 ) -> Addr<SurveyorActor> {
     let peers = core.peers.clone();
     let neighbours = SurveyorNeighbours {
@@ -294,6 +305,9 @@ fn start_surveyor(
             })
         }),
         backup: Box::new(move || {
+            if followers.have_recent_copy() {
+                return Backup::Elsewhere;
+            }
             backups
                 .borrow()
                 .as_ref()

@@ -201,6 +201,12 @@ impl SignOnProvider {
 }
 
 impl SignOnRules {
+    /// Returns whether the rules fit into the request that stores them.
+    pub fn fit_into_a_request(&self) -> bool {
+        const ENVELOPE: usize = 6;
+        prost::Message::encoded_len(self) + ENVELOPE <= 1 << 20
+    }
+
     /// Returns the provider with this issuer.
     pub fn of_issuer(&self, issuer: &str) -> Option<&SignOnProvider> {
         self.providers.iter().find(|provider| provider.issuer == issuer)

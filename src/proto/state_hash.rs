@@ -39,6 +39,12 @@ impl fmt::Debug for StateHash {
 /// A record of the state: the number of its table, its key and its value.
 pub type Record<'r> = (u8, &'r [u8], &'r [u8]);
 
+/// The number of the table with the inline content of small files.
+pub const CONTENTS: u8 = 17;
+
+/// In a list of changed records, this bit of the table number marks a record that was removed.
+pub const REMOVED: u8 = 0x80;
+
 /// The hash of one record: XXH3-128 of the number of its table, the length of the key, the key and the value. `scratch` is a
 /// buffer that callers reuse.
 pub fn record_hash(table: u8, key: &[u8], value: &[u8], scratch: &mut Vec<u8>) -> u128 {

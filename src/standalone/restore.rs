@@ -38,6 +38,7 @@ pub(super) struct Restore {
 
 fn open(arguments: &ServerArguments, from: &str) -> Result<(BackupLocation, Option<String>)> {
     let (place, name) = BackupLocation::open(from)?;
+    let place = place.at(arguments.at.as_deref(), name.as_deref())?;
     let inherited = || std::env::var_os("MINFS_BACKUP_KEY_FILE").map(minfs_input::home::expand);
     Ok((
         place.with_key_file(arguments.key_file.clone().or_else(inherited).as_deref())?,

@@ -88,6 +88,12 @@ fn several_disks() {
 }
 
 #[test]
+#[ignore = "takes ten minutes, and needs PostgreSQL"]
+fn second_site() {
+    run("second_site", &[]);
+}
+
+#[test]
 fn some_states_of_disks() {
     let rows = [
         "full-most-start-coded-encrypted",

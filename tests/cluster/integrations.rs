@@ -54,6 +54,11 @@ fn restores_and_moves() {
 }
 
 #[test]
+fn followers() {
+    run(&["test_follow"]);
+}
+
+#[test]
 fn imports() {
     run(&["test_import", "test_like_minio"]);
 }

@@ -224,7 +224,18 @@ def people_keep_their_memberships_and_keys():
     until("her keys have lost their rights", lambda: not readable(keys["password"]) and not readable(keys["mfa"]))
 
 
+def a_person_of_a_shared_user_is_deleted_by_her_subject():
+    recorded, (provider, option) = unpack_network(), sign_on_with_console()
+    serve_disks(["d1"], option)
+    sign_in(provider, ANNA)
+    assert "corp.SUBJECT" in run("minfs user delete corp.bert", 3)
+    run(f"minfs user delete corp.{BERT['sub']}")
+    assert refusal(sign_in, provider, BERT | {"iat": FIRST_TOKEN}, "ops").startswith("AccessDenied")
+    assert not readable(recorded["keys"]["bert"])
+
+
 CHECKS = [
+    a_person_of_a_shared_user_is_deleted_by_her_subject,
     disks_are_known_by_their_labels,
     coded_files_are_read_without_any_one_disk,
     sse_c_objects_open_only_with_their_key,

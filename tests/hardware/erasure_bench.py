@@ -104,7 +104,7 @@ def cluster() -> None:
     servers[:2] = [data_server(number, "127.0.0.1") for number in (1, 2)]
     print(f"MiB of memory of a DataServer, at most: {before} with replicas, {memory()} with coding")
 
-    run("minfs erasure off")
+    run("minfs erasure off --yes")
     until("all is replicated", is_converted, 600)
     end = time.monotonic() + 15
     print(f"p99 of put and get in ms: {latencies(lambda: time.monotonic() < end)} without coding")

@@ -58,9 +58,9 @@ def connect_anna(there):
     return key
 
 
-def mount(there):
+def mount(there, options=""):
     os.makedirs("mnt", exist_ok=True)
-    process = start("mount", f"{there} minfs mount /work mnt")
+    process = start("mount", f"{there} minfs mount {options} /work mnt")
     until("the mount is there", lambda: os.path.ismount("mnt"))
     return process
 

@@ -100,6 +100,16 @@ class OneServer(unittest.TestCase):
             self.assertEqual(code_of(assume, sts=self.sts, token=old), "AccessDenied")
             self.s3(**person, iat=int(time.time()) + 2).get_object(Bucket="shared", Key="a")
         self.assertEqual(outcomes(), {False})
+        self.assertNotIn(b"SSK", self.site.minfs("user", "keys", "ops"))
+
+    def test_a_renamed_person_is_deleted_by_either_name(self):
+        for sub, deleted in [("1", "old"), ("2", "new")]:
+            old, new = (ANNA | {"sub": sub, "preferred_username": age + sub} for age in ["old", "new"])
+            clients = [self.s3(**old), client("s3", self.site.endpoint, self.site.add_key(f"corp.old{sub}")), self.s3(**new)]
+            self.site.minfs("user", "delete", f"corp.{deleted}{sub}")
+            self.assertIsNotNone(code_of(clients[2].list_objects, Bucket="shared"))
+            self.s3(**old, iat=int(time.time()) + 2).list_objects(Bucket="shared")
+            self.assertNotIn(None, [code_of(it.list_objects, Bucket="shared") for it in clients])
 
     def test_a_rule_can_have_the_most_grants_and_the_list_of_users_has_pages(self):
         folders = [f"{'folder/' * 100}{number}" for number in range(256)]

@@ -4,6 +4,7 @@ import json
 import os
 import re
 import shutil
+from datetime import UTC, datetime
 
 import checks
 from clients import content_of
@@ -13,6 +14,7 @@ from world import NETWORK, Host
 KEYS = "install -o minfs -m 600 /shared/disk.key /shared/backup.key /etc/minfs/"
 ENCRYPTED = "--encryption-key-file /etc/minfs/disk.key"
 BACKUP = "backup: { to: /srv/backups, with_content: true, every: 1m, keep: 3m, key_file: /etc/minfs/backup.key }"
+BACKUP_KEY = "--key-file /etc/minfs/backup.key"
 WEBHOOKS = "MINFS_WEBHOOKS=/etc/minfs/webhooks.yaml"
 
 
@@ -282,10 +284,56 @@ def undoes_a_delete(site):
         site.minfs("restore", path)
 
 
+def wait_for_follower(host, vault):
+    began = datetime.now(UTC)
+
+    def has_caught_up():
+        reached = json.loads(host(f"minfs --json backup list {vault}")).get("follower", {}).get("complete_until")
+        return reached and datetime.fromisoformat(reached) > began
+
+    until("the follower has caught up", has_caught_up, seconds=300)
+
+
+@quiet
+def gets_a_second_site(site):
+    site.far = Host(site, "far", [])
+    site.minfs("user", "add", "far")
+    site.minfs("user", "grant", "far", "backup", "/")
+    site.minfs("user", "invite", "far", "--to", site.shared / "far.txt")
+    site.far(f"""{KEYS}; install -d -o minfs -m 700 /var/lib/minfs/follow /srv/vault
+        runuser -u minfs -- env HOME=/var/lib/minfs/follow minfs connect </shared/far.txt
+        echo 'OPTIONS={BACKUP_KEY}' >/etc/minfs/follow.env; systemctl enable --now minfs-follow""")
+    wait_for_follower(site.far, "/srv/vault")
+
+
+def serve_from_afar_and_copy_back(site):
+    """The scheduled backups have survived the fire, so only the newest changes travel back."""
+    far, home = site.far, site.hosts[0]
+    far("systemctl stop minfs-follow")
+    far(f"""echo 'OPTIONS=--restore /srv/vault {BACKUP_KEY} --without-encryption --network far' >>/etc/minfs/server.env
+        systemctl start minfs-server""")
+    far.until("journalctl -u minfs-server | grep -q 'MinFS is ready'")
+    far("""echo 'backup: { key_file: /etc/minfs/backup.key }' >>/var/lib/minfs/server/config.yaml
+        echo 'OPTIONS=--network far' >>/etc/minfs/server.env; systemctl restart minfs-server""")
+    far.until("test $(journalctl -u minfs-server | grep -c 'MinFS is ready') = 2")
+    assert far("minfs cat /private/plan") == "the second plan"
+    (site.shared / "back.txt").write_text(far("minfs -q user invite far"))
+    home(f"""install -d -o minfs -m 700 /var/lib/minfs/follow
+        runuser -u minfs -- env HOME=/var/lib/minfs/follow minfs connect </shared/back.txt
+        echo 'LOCATION=/srv/backups\nOPTIONS={BACKUP_KEY}' >/etc/minfs/follow.env; systemctl start minfs-follow""")
+    wait_for_follower(home, "/srv/backups")
+    content = json.loads(home("minfs --json backup list /srv/backups"))["backups"][-1]["content"]
+    assert content["copied_bytes"] < content["bytes"] / 2, content
+    far("minfs put - /from-afar", input="written at the second site")
+    wait_for_follower(home, "/srv/backups")
+    home("systemctl stop minfs-follow")
+    far.cut_power()
+
+
 def burns(site):
     with site.still():
         site.ledger.is_final = False
-    site.minfs("backup", "create", "--with-content", "--key-file", site.shared / "backup.key", site.backups)
+    wait_for_follower(site.far, "/srv/vault")
     for host in site.hosts:
         host.cut_power()
     for mount in site.mounts:
@@ -302,6 +350,7 @@ def burns(site):
         host(f"echo '{BACKUP}' >>/etc/minfs/config.yaml; cp /shared/webhooks.yaml /etc/minfs/; echo {WEBHOOKS} >>/etc/minfs/s3.env")
     for host in site.hosts:
         host("systemctl stop metaserver; find /var/lib/minfs/metaserver -mindepth 1 -delete")
+    serve_from_afar_and_copy_back(site)
     restore = f"metaserver restore --config /etc/minfs/config.yaml --node-id n1 --data-dir /var/lib/minfs/metaserver {ENCRYPTED}"
     site.hosts[0](f"runuser -u minfs -- {restore} --yes /srv/backups")
     for host in site.hosts:
@@ -312,6 +361,8 @@ def burns(site):
         site.minfs("--timeout", "2m", "backup", "repair", "--key-file", site.shared / "backup.key", site.backups)
         site.wait_until_it_survives(hosts=1, disks=2)
         site.minfs("fsck", "--deep")
+        assert site.minfs("cat", "/from-afar") == "written at the second site"
+        site.minfs("rm", "/from-afar")
         # Each client begins anew, and the receiver lists the bucket.
         for writer in site.writers:
             writer.paths = []
@@ -324,5 +375,5 @@ def burns(site):
 
 CHAPTERS = [
     begins, is_upgraded, gets_more_disks, is_encrypted, opens_to_the_office, grows, codes, loses_a_disk, loses_a_host,
-    renews_certificates, runs_full, has_a_wrong_clock, has_a_slow_link, undoes_a_delete, burns,
+    renews_certificates, runs_full, has_a_wrong_clock, has_a_slow_link, gets_a_second_site, undoes_a_delete, burns,
 ]

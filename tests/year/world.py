@@ -15,7 +15,7 @@ from receiver import Receiver
 from sites import client
 
 NETWORK = "10.32.0.0/24"
-ADDRESSES = {name: f"10.32.0.{number}" for number, name in enumerate(["m1", "m2", "m3", "m4", "n1", "n2", "n3", "laptop"], 1)}
+ADDRESSES = {name: f"10.32.0.{number}" for number, name in enumerate(["m1", "m2", "m3", "m4", "n1", "n2", "n3", "laptop", "far"], 1)}
 # The manual asks for the first line. The others let the story set the clock of a machine's servers.
 UNIT = """[Service]
 ReadWritePaths=/srv/backups /mnt/clock
@@ -72,7 +72,7 @@ class Site:
         self.backups.mkdir()
         self.program, self.options, self.guest_options = former / "minfs", ["--server", "localhost:9090"], ["--server", "localhost:9090"]
         self.old_addresses, self.gateway, self.ca, self.s3_clients = ["localhost:9090"], "http://localhost:9000", None, {}
-        self.key = self.annas_key = self.deleted_key = None
+        self.key = self.annas_key = self.deleted_key = self.far = None
         self.is_upgraded = self.is_encrypted = False
         # What the bucket `work` had when the receiver began to follow it.
         self.receiver, self.listed = Receiver(ADDRESSES["m1"]), None

@@ -32,7 +32,10 @@ pub(crate) const TEMPORARY: &str = ".tmp";
 
 /// Returns whether an entry with this name at the top of the backup directory belongs to the backups.
 fn is_of_backups(name: &OsStr) -> bool {
-    name == "content" || name == "leases" || name.as_encoded_bytes().starts_with(b"backup-")
+    name == "content"
+        || name == "leases"
+        || name == "steps"
+        || name.as_encoded_bytes().starts_with(b"backup-")
 }
 
 /// Changes the owner of all root-owned entries at and below `name` in `directory`. Returns the number of changed

@@ -38,8 +38,10 @@ mod state;
 
 pub use self::aws::{AwsCli, aws_cli};
 pub use self::cipher::Key;
-pub use self::content::{Damage, Extraction, Hold, Job, Progress, Report};
-pub use self::manifest::{ContentSummary, Manifest, name_at, time_of};
+pub use self::content::{
+    Damage, Extraction, FollowerStatus, Following, Hold, Job, LAG_HELP, Progress, Report, Step, Steps,
+};
+pub use self::manifest::{ContentSummary, Followed, Manifest, name_at, time_of};
 pub use self::order::{Chosen, rival_of};
 pub use self::place::{BackupLocation, Listed};
 pub use self::prune::{Deleted, Outdated};

@@ -81,6 +81,21 @@ pub struct Manifest {
     /// The cluster's `secrets.key`, encrypted with the backup's key, in Base64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sealed_secret: Option<String>,
+    /// Is set if a follower has made the backup, so that steps may follow it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub followed: Option<Followed>,
+    /// Is set if this describes a step. Such a manifest is derived, and never stored.
+    #[serde(skip)]
+    pub step: Option<std::sync::Arc<crate::Step>>,
+}
+
+/// What a follower adds to the manifest of a backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Followed {
+    /// When the backup was complete, by the follower's clock. A prune goes by this time, which the source cannot set.
+    pub at: DateTime<Utc>,
+    /// The source's state hash with all inline content, as 32 hexadecimal digits.
+    pub whole_hash: String,
 }
 
 /// The part of a manifest that describes the file content in a backup.
@@ -125,6 +140,8 @@ impl Manifest {
             version: state.version,
             members: members.map(|member| (member.name, member.raft_addr)).collect(),
             content: None,
+            followed: None,
+            step: None,
             key_id,
             sealed_secret: (!state.sealed_secret.is_empty())
                 .then(|| BASE64_STANDARD.encode(state.sealed_secret)),
@@ -170,9 +187,14 @@ impl Manifest {
             .map_or(0, |content| content.unreadable_files)
     }
 
+    /// Returns the backup that this step follows, or this backup itself.
+    pub(crate) fn base(&self) -> &Manifest {
+        self.step.as_ref().map_or(self, |step| &step.base)
+    }
+
     /// Returns the folder in which a backup with content stores its objects.
     pub(crate) fn folder(&self) -> String {
-        folder_of(&self.cluster, &self.name)
+        folder_of(&self.cluster, &self.base().name)
     }
 
     /// Returns the path of the object that contains the metadata records.

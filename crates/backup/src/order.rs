@@ -112,6 +112,22 @@ impl BackupLocation {
                 .filter(|manifest| !needs_content || manifest.content.is_some());
             let mut candidates: Vec<_> = candidates.filter(|_| name.is_none()).collect();
             let mut newer = Vec::new();
+            if let Some(wanted) = self.wanted_time
+                && let Some(oldest) = candidates.iter().map(|it| it.time).min()
+            {
+                if wanted < oldest {
+                    let oldest = minfs_daemon::times::in_message(oldest);
+                    return Err(Error::NotFound(format!(
+                        "the oldest backup in {self} is from {oldest}"
+                    )));
+                }
+                candidates.retain(|manifest| manifest.time <= wanted);
+            }
+            // An ordinary backup may have been made while the steps after a follower's backup went on.
+            let followed = candidates
+                .iter()
+                .rfind(|manifest| manifest.followed.is_some())
+                .copied();
             // The last remaining candidate is not verified here. If it is damaged too, the restore reports that.
             while let [_, .., newest] = candidates[..]
                 && let Err(error @ Error::Damaged { .. }) = self.verify_metadata(newest).await
@@ -123,9 +139,28 @@ impl BackupLocation {
                 Some(newest) => newest.clone(),
                 None => self.find(name.clone(), needs_content).await?,
             };
+            let mut chosen = manifest.clone();
+            let base = manifest
+                .followed
+                .as_ref()
+                .map(|_| &manifest)
+                .or(followed.filter(|it| it.sequence < manifest.sequence));
+            if let Some(base) = base.filter(|base| name.is_none() && base.cluster == manifest.cluster) {
+                let (last, damage) = self.last_step(base, self.wanted_time).await?;
+                newer.extend(damage.map(|why| format!("Newer steps exist, but {why}.")));
+                chosen = std::cmp::max_by_key(last, chosen, |it| it.log_index);
+            }
+            if self.wanted_time.is_some() {
+                newer.push(format!(
+                    "It has the state of {}.",
+                    minfs_daemon::times::in_message(chosen.time)
+                ));
+            } else if name.is_some() && manifest.followed.is_some() {
+                newer.push("Newer steps may exist.".to_owned());
+            }
             let after = all
                 .iter()
-                .skip_while(|listed| listed.name != manifest.name)
+                .skip_while(|listed| listed.name != manifest.base().name)
                 .skip(1);
             let unreadable = after.clone().filter_map(|listed| listed.manifest.as_ref().err());
             newer.extend(unreadable.map(|error| format!("A newer backup may exist, but {error}.")));
@@ -151,7 +186,10 @@ impl BackupLocation {
                     rival.name
                 )
             }));
-            Ok(Chosen { manifest, newer })
+            Ok(Chosen {
+                manifest: chosen,
+                newer,
+            })
         })
     }
 }

@@ -31,6 +31,8 @@ pub struct BackupLocation {
     pub(crate) scratch: PathBuf,
     key: Option<Key>,
     schedule: Option<String>,
+    /// The time at which a restore or an extraction wants the files, if it does not want the newest.
+    pub(crate) wanted_time: Option<chrono::DateTime<chrono::Utc>>,
 }
 
 /// A backup in a list.
@@ -91,6 +93,7 @@ impl BackupLocation {
                 scratch,
                 key,
                 schedule: None,
+                wanted_time: None,
             },
             name,
         ))
@@ -140,6 +143,28 @@ impl BackupLocation {
     pub fn with_key_file(self, file: Option<&std::path::Path>) -> Result<BackupLocation> {
         let key = file.map(Key::read).transpose()?;
         Ok(BackupLocation { key, ..self })
+    }
+
+    /// Makes [`BackupLocation::choose`] take the last backup or step up to the time that a user has typed, if any. `name`
+    /// is the backup that the user has named.
+    ///
+    /// # Errors
+    /// Fails with [`Error::Usage`] if `typed` is no time in the past, or if a backup is named as well.
+    pub fn at(self, typed: Option<&str>, name: Option<&str>) -> Result<BackupLocation> {
+        let Some(typed) = typed else {
+            return Ok(self);
+        };
+        let now = chrono::Local::now();
+        let parsed = minfs_daemon::times::parse_time(typed, now).map_err(Error::Usage)?;
+        let why = match (time_of(typed).or(parsed.map(|time| time.to_utc())), name) {
+            (_, Some(name)) => format!("--at chooses the backup: leave out /{name}"),
+            (None, _) => {
+                format!("--at takes a time such as 14:02, \"2026-03-01 14:02:30\" or 10m, and not {typed:?}")
+            }
+            (Some(time), _) if time > now => format!("{typed} is in the future: {}", time.to_rfc3339()),
+            (wanted_time, _) => return Ok(BackupLocation { wanted_time, ..self }),
+        };
+        Err(Error::Usage(why))
     }
 
     pub(crate) fn has_key(&self) -> bool {
@@ -257,7 +282,10 @@ impl BackupLocation {
         Box::pin(async move {
             let lacks = |manifest: &Manifest| needs_content && manifest.content.is_none();
             let found = match name {
-                Some(name) => self.manifest(&name).await?,
+                Some(name) => match self.manifest(&name).await {
+                    Err(missing @ Error::NotFound(_)) => self.step_named(&name).await?.ok_or(missing)?,
+                    found => found?,
+                },
                 None => {
                     let all = self.list().await?.into_iter().map(|listed| listed.manifest);
                     let newest = all.max_by_key(|manifest| !manifest.as_ref().is_ok_and(lacks));
@@ -361,6 +389,8 @@ pub(crate) mod tests {
     /// The manifest of a backup that began at this time.
     pub(crate) fn manifest(unix_ms: i64, cluster: &str, log_index: u64) -> Manifest {
         Manifest {
+            followed: None,
+            step: None,
             name: crate::name_at(unix_ms),
             time: chrono::DateTime::default(),
             cluster: cluster.to_owned(),

@@ -192,6 +192,7 @@ impl BackupLocation {
                 if !states.contains(name) && !listed.iter().any(|listed| listed.name == *name) {
                     continue;
                 }
+                self.remove_steps(name).await?;
                 self.remove(&format!("{name}.json")).await?;
                 match readable().find(|manifest| manifest.name == *name && manifest.content.is_some()) {
                     // Remove the metadata right away. On a full disk, this makes room for the sweep.

@@ -86,6 +86,13 @@ impl Reader {
 pub struct Records(Vec<u8>);
 
 impl Records {
+    /// Encodes `records`.
+    pub(crate) fn of<'r>(records: impl Iterator<Item = Record<'r>>) -> Records {
+        let mut bytes = Vec::new();
+        records.for_each(|record| write_record(&mut bytes, record));
+        Records(bytes)
+    }
+
     /// Returns an iterator over the records.
     pub fn iter(&self) -> impl Iterator<Item = Record<'_>> {
         let mut rest = &self.0[..];

@@ -56,7 +56,12 @@ pub(crate) fn series<'m>(manifests: impl IntoIterator<Item = &'m Manifest>) -> V
 }
 
 fn time(manifest: &Manifest) -> DateTime<Utc> {
-    time_of(&manifest.name).unwrap_or_default()
+    manifest
+        .followed
+        .as_ref()
+        .map(|it| it.at)
+        .or(time_of(&manifest.name))
+        .unwrap_or_default()
 }
 
 impl Keep {
@@ -83,13 +88,19 @@ impl Keep {
         // A long gap next to a backward step may be the other half of the same clock error, so it does not count.
         let is_doubled = |at: usize| at > 0 && gaps[at - 1].is_none() || gaps.get(at + 1) == Some(&None);
         let (mut kept, mut age) = (BTreeSet::from([&*newest.name]), Duration::ZERO);
+        let mut age_of_next = Duration::ZERO;
         for (at, manifest) in manifests.iter().enumerate().rev() {
+            // The steps after a follower's backup reach up to its next backup.
+            let has_young_steps = manifest.followed.is_some() && age_of_next < self.within;
             age += match gaps[at] {
                 Some(gap) if !is_jump(at) => gap,
                 Some(_) if !is_in_doubt(at) && !is_doubled(at) => usual,
                 Some(_) | None => Duration::ZERO,
             };
-            let is_young = age < self.within;
+            if manifest.followed.is_some() {
+                age_of_next = age;
+            }
+            let is_young = age < self.within || has_young_steps;
             kept.extend((is_young || self.all_with_content && rank(manifest) > 0).then_some(&*manifest.name));
         }
         // The time may be wrong for both backups around a backward step, and for the newest backup if it follows a

@@ -190,7 +190,7 @@ impl BackupLocation {
     /// Fails with [`Error::Damaged`] if the state does not match the manifest, with [`Error::Key`] if the key is
     /// missing or wrong, and with [`Error::Place`] if the backup location cannot be read.
     pub async fn verify(&self, manifest: &Manifest) -> Result<()> {
-        if !manifest.is_intact() {
+        if !manifest.base().is_intact() {
             return Err(Error::damaged(&manifest.name, crate::place::NOT_INTACT));
         }
         self.read(manifest, |_| Ok::<_, Error>(())).await
@@ -201,6 +201,24 @@ impl BackupLocation {
     /// # Errors
     /// Fails with the same errors as [`BackupLocation::verify`], or with an error from `take`.
     pub async fn read<E: From<Error>>(
+        &self,
+        manifest: &Manifest,
+        mut take: impl FnMut(Records) -> std::result::Result<(), E>,
+    ) -> std::result::Result<(), E> {
+        let Some(step) = &manifest.step else {
+            return self.read_stored(manifest, take).await;
+        };
+        let mut overlay = self.overlay(step).await?;
+        self.read_stored(&step.base, |records| take(overlay.unchanged(&records)))
+            .await?;
+        take(
+            overlay
+                .finish()
+                .map_err(|what| Error::damaged(&manifest.name, what))?,
+        )
+    }
+
+    async fn read_stored<E: From<Error>>(
         &self,
         manifest: &Manifest,
         mut take: impl FnMut(Records) -> std::result::Result<(), E>,

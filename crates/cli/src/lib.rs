@@ -151,9 +151,9 @@ fn execute(
     }
 }
 
-fn start_log(is_gateway: bool) {
+fn start_log(is_service: bool) {
     // The S3 gateway, the console and the CSI driver are servers, so they log by default.
-    let level = if is_gateway { "minfs=info" } else { "off" };
+    let level = if is_service { "minfs=info" } else { "off" };
     env_logger::Builder::from_env(env_logger::Env::default().default_filter_or(level))
         // Silence the `s3s` crate: it logs whole requests, including the customers' SSE-C keys.
         .filter_module("s3s", log::LevelFilter::Off)
@@ -171,11 +171,13 @@ fn start_log(is_gateway: bool) {
 }
 
 fn in_runtime(arguments: Arguments, out: &mut Output, beside: Beside) -> Exit {
-    let is_gateway = matches!(
+    let is_service = matches!(
         arguments.command,
         Command::S3(_) | Command::Console(_) | Command::Csi(_)
     );
-    start_log(is_gateway);
+    let is_service =
+        is_service || matches!(&arguments.command, Command::Backup(backup) if backup.command.is_service());
+    start_log(is_service);
     if let Command::Backup(backup) = &arguments.command {
         backup.command.set_priority();
     }
@@ -203,7 +205,7 @@ fn in_runtime(arguments: Arguments, out: &mut Output, beside: Beside) -> Exit {
     let exit = runtime.block_on(async {
         let exit = tokio::select! {
             done = run_command(arguments, &environment, out, beside) => print_failure(done, out),
-            exit = wait_for_signal(interactive), if !is_gateway => exit,
+            exit = wait_for_signal(interactive), if !is_service => exit,
         };
         minfs_client::files::writes_given_up().await;
         exit

@@ -8,12 +8,12 @@ use futures::future::{self, BoxFuture};
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use minfs_proto::admin::read_state_response::Content;
 use minfs_proto::admin::{
-    ListBackupsRequest, ListBackupsResponse, LocateBlocksRequest, PlaceLostBlocksRequest, ReadStateRequest,
-    StateSummary, StoredBlocks,
+    FollowStateRequest, ListBackupsRequest, ListBackupsResponse, LocateBlocksRequest, PlaceLostBlocksRequest,
+    ReadStateRequest, ReadStateResponse, ReportFollowerRequest, StateSummary, StoredBlocks,
 };
 use minfs_proto::dfs::GetLeaderResponse;
 use minfs_proto::v1::Block;
-use tonic::Response;
+use tonic::{Response, Streaming};
 
 use super::client::{Client, missing_content};
 use super::cluster::{host_port, single_attempt};
@@ -33,6 +33,12 @@ pub struct StateStream {
 /// A stream of the pieces of a state. Each piece contains encoded records and, if the request asked for them, the
 /// stored blocks that those records describe.
 pub type StatePieces = BoxStream<'static, Result<(Bytes, Vec<StoredBlocks>)>>;
+
+#[derive(Clone)]
+enum Wanted {
+    Whole(ReadStateRequest),
+    Followed(FollowStateRequest),
+}
 
 impl Client {
     /// Reads the whole state for a backup: from a follower, or from the leader if no follower answers.
@@ -56,26 +62,81 @@ impl Client {
         &self,
         request: ReadStateRequest,
     ) -> BoxFuture<'_, Result<(StateSummary, StatePieces)>> {
+        Box::pin(self.state_of_any(Wanted::Whole(request)))
+    }
+
+    /// Reads the state for a follower, or what has changed in it.
+    ///
+    /// # Errors
+    /// Returns [`Error::NotFound`] if no MetaServer knows the changes since the state that `request` names.
+    pub fn follow_state(
+        &self,
+        request: FollowStateRequest,
+    ) -> BoxFuture<'_, Result<(StateSummary, StatePieces)>> {
+        Box::pin(self.state_of_any(Wanted::Followed(request)))
+    }
+
+    /// Sends a follower's report to all MetaServers, and returns the cluster's id.
+    ///
+    /// # Errors
+    /// Fails if no MetaServer takes the report.
+    pub fn report_follower(&self, report: ReportFollowerRequest) -> BoxFuture<'_, Result<String>> {
         Box::pin(async move {
             let GetLeaderResponse { leader, followers } = self.leader().await?;
-            let mut failed = Error::Unavailable("no MetaServer is known".to_owned());
-            for member in followers.iter().chain(&leader) {
-                match self.read_state_of(&host_port(member), request.clone()).await {
-                    Ok(state) => return Ok(state),
-                    Err(error) => failed = error,
-                }
+            let mut reports = Vec::new();
+            for member in leader.iter().chain(&followers) {
+                let mut admin = self.node(&host_port(member))?.admin();
+                let request = self.request(report.clone());
+                // A hanging node must not hold up the reports to the leader.
+                let limit = if reports.is_empty() {
+                    self.timeout()
+                } else {
+                    crate::view::NODE_TIMEOUT
+                };
+                reports.push(async move { single_attempt(limit, admin.report_follower(request)).await });
             }
-            Err(failed)
+            match future::join_all(reports)
+                .await
+                .into_iter()
+                .min_by_key(Result::is_err)
+            {
+                Some(Err(error)) if error.is_unimplemented() => Err(Error::FailedPrecondition(
+                    "the MetaServers know no followers: upgrade them".to_owned(),
+                )),
+                Some(answer) => Ok(answer?.cluster_id),
+                None => Err(missing_content("GetLeader")),
+            }
         })
     }
 
-    async fn read_state_of(
-        &self,
-        addr: &str,
-        request: ReadStateRequest,
-    ) -> Result<(StateSummary, StatePieces)> {
+    async fn state_of_any(&self, wanted: Wanted) -> Result<(StateSummary, StatePieces)> {
+        let GetLeaderResponse { leader, followers } = self.leader().await?;
+        let mut members = Vec::from_iter(followers.iter().chain(&leader).map(host_port));
+        if matches!(&wanted, Wanted::Followed(request) if !request.since_hash.is_empty()) {
+            // Changes are cheap and urgent, and only the leader is known to run.
+            members.reverse();
+        }
+        let mut failed = Error::Unavailable("no MetaServer is known".to_owned());
+        for member in members {
+            match self.state_of(&member, wanted.clone()).await {
+                Ok(state) => return Ok(state),
+                Err(_) if matches!(failed, Error::NotFound(_)) => {}
+                Err(error) => failed = error,
+            }
+        }
+        Err(failed)
+    }
+
+    async fn state_of(&self, addr: &str, wanted: Wanted) -> Result<(StateSummary, StatePieces)> {
         let mut admin = self.node(addr)?.admin();
-        let mut answer = single_attempt(self.timeout(), admin.read_state(self.request(request))).await?;
+        let mut answer: Streaming<ReadStateResponse> = match wanted {
+            Wanted::Whole(request) => {
+                single_attempt(self.timeout(), admin.read_state(self.request(request))).await?
+            }
+            Wanted::Followed(request) => {
+                single_attempt(self.timeout(), admin.follow_state(self.request(request))).await?
+            }
+        };
         let first = async { answer.message().await.map(Response::new) };
         let first = single_attempt(self.timeout(), first).await?;
         let Some(Content::Summary(summary)) = first.and_then(|first| first.content) else {

@@ -45,10 +45,10 @@ impl TryFrom<BTreeMap<String, String>> for Grants {
                 return Err(format!("there are two grants at {clean}"));
             }
         }
-        match grants.len() <= MAX_GRANTS {
-            true => Ok(Grants::new(grants)),
-            false => Err(format!("a user can have {MAX_GRANTS} grants")),
+        if grants.len() > MAX_GRANTS {
+            return Err(format!("a user can have {MAX_GRANTS} grants"));
         }
+        Ok(Grants::new(grants))
     }
 }
 

@@ -283,6 +283,16 @@ impl AdminService for Handler {
         unsupported()
     }
 
+    type FollowStateStream = Self::ReadStateStream;
+
+    async fn follow_state(&self, _: Request<FollowStateRequest>) -> Answer<Self::FollowStateStream> {
+        unsupported()
+    }
+
+    async fn report_follower(&self, _: Request<ReportFollowerRequest>) -> Answer<ReportFollowerResponse> {
+        unsupported()
+    }
+
     async fn add_key(&self, _: Request<AddKeyRequest>) -> Answer<AddKeyResponse> {
         unsupported()
     }

@@ -128,7 +128,11 @@ impl SignOn {
     /// # Errors
     /// Fails if the file is unreadable or invalid. The message names the file and the setting.
     pub fn read(file: &Path) -> Result<Self, String> {
-        file::read(file)
+        let read = file::read(file)?;
+        if !read.request(false).rules.unwrap_or_default().fit_into_a_request() {
+            return Err(format!("{}: the rules take more than 1 MiB", file.display()));
+        }
+        Ok(read)
     }
 
     /// Returns a message for each provider whose secret or CA file cannot be read at the moment. Until that is fixed,

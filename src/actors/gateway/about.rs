@@ -94,6 +94,8 @@ about! {
     admin::CheckKeyRequest: it => it.id.clone();
     admin::SetSignOnRulesRequest: _it => String::new();
     admin::SignInRequest: _it => String::new();
+    admin::FollowStateRequest: _it => String::new();
+    admin::ReportFollowerRequest: _it => String::new();
     admin::GetKeyRequest: it => it.id.clone();
     admin::GetBlockSizesRequest: _it => String::new();
     admin::LocateBlocksRequest: _it => String::new();

@@ -23,7 +23,7 @@ use minfs_security::SecretsError;
 use minfs_security::accounts::{Account, NEEDS_INVITATION, NEEDS_TOKEN};
 use minfs_security::old_clients::FromOldClient;
 use minfs_security::{Identity, Role, Token, TokenLimit, is_this_process};
-use minfs_state::domain::access::rights::{Access, user};
+use minfs_state::domain::access::rights::{Access, check_backup, user};
 use minfs_state::domain::command::{Credential, Limit, Refusal, Subject};
 use minfs_state::domain::state::{Key, Right};
 use tonic::Status;
@@ -115,10 +115,10 @@ where
     }
 }
 
-/// Returns whether `rule` requires the right to administer `/`.
+/// Returns whether `rule` requires a right on `/`.
 fn needs_root(rule: Rule) -> bool {
     match rule {
-        Rule::Status | Rule::Inspect | Rule::Command => true,
+        Rule::Status | Rule::Inspect | Rule::Backup | Rule::Command => true,
         Rule::Anybody
         | Rule::User
         | Rule::See
@@ -302,7 +302,7 @@ impl Backend {
                 Rule::DataServer => requester.data_server = Some(name),
                 // A DataServer reads and changes files when it rewrites fragmented ones.
                 Rule::Read | Rule::Change => requester.subject = Subject::DataServer,
-                Rule::User | Rule::See | Rule::Gateway | Rule::Inspect | Rule::Command => {
+                Rule::User | Rule::See | Rule::Gateway | Rule::Inspect | Rule::Backup | Rule::Command => {
                     return Err(denied("this call is not for DataServers"));
                 }
             },
@@ -319,7 +319,7 @@ impl Backend {
                 Rule::Anybody | Rule::User | Rule::See | Rule::Read | Rule::Change => {
                     requester.subject = by_certificate(user);
                 }
-                Rule::DataServer | Rule::Inspect | Rule::Command => {
+                Rule::DataServer | Rule::Inspect | Rule::Backup | Rule::Command => {
                     return Err(denied("this call is not for gateways"));
                 }
             },
@@ -365,6 +365,12 @@ impl Backend {
             // Status calls skip the read permit, so that a node can report its status while there is no leader.
             if !matches!(rule, Rule::Status) {
                 self.neighbours.raft_node.await_read(&call).await?;
+            }
+            if rule == Rule::Backup {
+                self.scanner
+                    .state
+                    .read(|view| check_backup(view, &requester.subject, unix_ms()))??;
+                return Ok(requester);
             }
             let access = self
                 .scanner

@@ -81,6 +81,30 @@ impl Recaller {
         self.until_applied(call, op).await
     }
 
+    /// Gives the mounts a moment to commit their queued changes. A mount that does not answer loses nothing.
+    pub async fn ask_mounts_to_flush(&self, call: &Call) -> Result<(), Failure> {
+        self.raft_node.await_read(call).await?;
+        let is_done = |view: &StateView<'_>| {
+            Ok(!table::may_return(
+                &Leases(view),
+                crate::unix_ms(),
+                InodeId::ROOT.0,
+            )?)
+        };
+        let until = call.deadline.halfway();
+        while Instant::now() < until && !self.state.read(is_done)? {
+            // In an older format the command is refused. The mounts then send their queues by themselves meanwhile.
+            let _ = self
+                .raft_node
+                .propose(&Call::within(call.deadline), UpkeepOp::AskMountsToFlush)
+                .await;
+            if self.wait(call, is_done).await.unwrap_or(true) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     async fn until_applied(&self, call: &Call, op: &Op) -> Result<Outcome, Failure> {
         loop {
             match self.raft_node.propose(call, op.clone()).await? {

@@ -39,6 +39,8 @@ pub struct GatewayNeighbours {
     pub members: watch::Receiver<Vec<Node>>,
     /// Records when access keys were last used.
     pub key_uses: crate::key_uses::KeyUses,
+    /// Takes the reports of `minfs backup follow`.
+    pub followers: crate::followers::Followers,
     /// Adds and removes members.
     pub membership: MembershipClient,
     /// The Raft node, which proposes commands and grants read permits.

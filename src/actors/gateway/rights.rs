@@ -38,6 +38,8 @@ pub(super) enum Rule {
     Status,
     /// The caller needs the right to administer `/`.
     Inspect,
+    /// The caller needs the right to back up `/`, or to administer it.
+    Backup,
     /// The caller needs the right to administer `/`, and the call is written to the audit log.
     Command,
 }
@@ -77,9 +79,9 @@ pub(super) fn rule_of(rpc: Rpc) -> Rule {
         | Rpc::GetFaultTolerance
         | Rpc::GetErasureCoding
         | Rpc::CheckStop
-        | Rpc::LocateBlocks
         | Rpc::ListBackups
         | Rpc::ListMounts => Rule::Inspect,
+        Rpc::FollowState | Rpc::ReportFollower | Rpc::LocateBlocks => Rule::Backup,
         Rpc::VerifyState
         | Rpc::EndMount
         | Rpc::ReadState

@@ -39,6 +39,7 @@ pub(super) struct Copier<'a> {
 pub(super) struct Copied {
     /// The number of content bytes that were copied.
     pub bytes: u64,
+    pub blocks: u64,
     /// The blocks that the cluster has deleted meanwhile.
     pub gone: Vec<u64>,
     /// The blocks that still exist in the cluster, but could not be read.
@@ -64,6 +65,7 @@ impl Copier<'_> {
             let bundle = index.add_bundle(name, size);
             for block in blocks {
                 all.bytes += u64::from(block.length);
+                all.blocks += 1;
                 if let Some(at) = index.position(block.id) {
                     index.entries[at] = IndexEntry { block, bundle };
                 }

@@ -22,7 +22,7 @@ use crate::{BackupLocation, ContentSummary, Error, Manifest, Result};
 /// The maximum number of attempts for one backup. A snapshot does not protect a file from being deleted permanently. If
 /// that happens before the file is copied, the backup starts again at a later moment. Each attempt has less left to
 /// copy.
-const ATTEMPTS: u32 = 4;
+pub(super) const ATTEMPTS: u32 = 4;
 
 /// A backup that is ready to be committed: its manifest, its index, and the files that could not be copied.
 type UnfinishedBackup = (Manifest, Index, Vec<Damage>);
@@ -95,18 +95,24 @@ impl BackupLocation {
             Ok(Some((self.commit(lease, manifest, &index).await?, damage)))
         };
         let finished = finished.await;
-        if !matches!(finished, Ok(Some(_))) && matches!(self.manifest(&name).await, Err(Error::NotFound(_))) {
-            // Remove the metadata that the failed attempt has written. On a full disk, this makes room for the sweep
-            // that frees unused content.
-            let _ = self.remove(&format!("{own}/state")).await;
-            self.remove_folder(&own);
+        if !matches!(finished, Ok(Some(_))) {
+            self.discard(&name, &own).await;
         }
         // A failure is harmless, because the snapshot expires when it is not renewed.
         let _ = client.delete_snapshot(&hold.to_string()).await;
         finished
     }
 
-    async fn copy_all(
+    /// Removes the metadata that a failed attempt has written into the folder `own`. On a full disk, this makes room for
+    /// the sweep that frees unused content.
+    pub(super) async fn discard(&self, name: &str, own: &str) {
+        if matches!(self.manifest(name).await, Err(Error::NotFound(_))) {
+            let _ = self.remove(&format!("{own}/state")).await;
+            self.remove_folder(own);
+        }
+    }
+
+    pub(super) async fn copy_all(
         &self,
         files: &Files,
         job: &Job<'_>,

@@ -66,6 +66,25 @@ impl Hold {
         (begun_ms + i64::from(self.minutes) * 60_000).abs_diff(now_ms) > LASTS_MS
     }
 
+    /// The name of the backup.
+    pub fn backup(&self) -> &str {
+        &self.backup
+    }
+
+    /// The label of whoever copies the blocks.
+    pub fn copier(&self) -> &str {
+        &self.copier
+    }
+
+    /// Returns the name that replaces this one at the time `now_ms`, if a renewal is due.
+    pub fn renewed(&self, now_ms: i64) -> Option<Hold> {
+        let minutes = u32::try_from((now_ms - time_of(&self.backup)?.timestamp_millis()) / 60_000).ok()?;
+        (u64::from(minutes.abs_diff(self.minutes)) >= RENEWAL.as_secs() / 60).then(|| Hold {
+            minutes,
+            ..self.clone()
+        })
+    }
+
     /// Returns the moment of the snapshot. Fails if the snapshot has been deleted.
     pub(super) async fn moment(&self, client: &Client) -> Result<Moment> {
         let (name, snapshots) = (self.to_string(), client.snapshots().await?.snapshots);

@@ -5,8 +5,8 @@ use minfs_proto::admin::StoredBlocks;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Damage;
-use super::FORMAT;
 use super::bundle::{BundledBlock, is_bundle};
+use super::{FORMAT, FORMAT_WITH_STEPS};
 use crate::cipher::NOT_AUTHENTIC;
 use crate::{BackupLocation, Error, Manifest, Result};
 
@@ -71,6 +71,29 @@ impl Index {
         self.bundles.len() as u32 - 1
     }
 
+    /// Adds the entries of `later`, which replace those for the same blocks. A bundle may then be listed twice, until
+    /// [`Self::drop_unused_bundles`] is called.
+    pub fn merge(&mut self, later: Index) {
+        let first = self.bundles.len() as u32;
+        self.bundles.extend(later.bundles);
+        let mut new = Vec::new();
+        for mut entry in later.entries {
+            entry.bundle = entry.bundle.saturating_add(first);
+            match self.position(entry.block.id) {
+                Some(at) => self.entries[at] = entry,
+                None => new.push(entry),
+            }
+        }
+        if let Some(lowest) = new.first() {
+            // New blocks usually have the highest numbers, so only a short end needs sorting.
+            let sorted = self
+                .entries
+                .partition_point(|entry| entry.block.id < lowest.block.id);
+            self.entries.extend(new);
+            self.entries[sorted..].sort_by_key(|entry| entry.block.id);
+        }
+    }
+
     /// Groups the `wanted` blocks by the name of their bundle. Also returns the numbers of the wanted blocks that are
     /// in no bundle.
     pub fn by_bundle(&self, wanted: impl Fn(u64) -> bool) -> (Vec<(String, Vec<BundledBlock>)>, Vec<u64>) {
@@ -94,11 +117,14 @@ impl Index {
     pub fn drop_unused_bundles(&mut self) {
         let before = std::mem::take(&mut self.bundles);
         let mut numbers = vec![None; before.len()];
+        let mut by_name = std::collections::HashMap::new();
         for entry in self.entries.iter_mut().filter(|entry| entry.bundle != NO_BUNDLE) {
             let old = entry.bundle as usize;
             entry.bundle = *numbers[old].get_or_insert_with(|| {
-                self.bundles.push(before[old].clone());
-                self.bundles.len() as u32 - 1
+                *by_name.entry(&before[old]).or_insert_with(|| {
+                    self.bundles.push(before[old].clone());
+                    self.bundles.len() as u32 - 1
+                })
             });
         }
     }
@@ -171,13 +197,21 @@ impl BackupLocation {
         Ok(entries.into_iter().map(|entry| entry.block.id).collect())
     }
 
-    /// Reads the index of a backup with content.
+    /// Reads the index of a backup with content. That of a step also has the blocks of the earlier steps.
     pub(super) async fn index(&self, manifest: &Manifest) -> Result<Index> {
+        let mut index = self.stored_index(manifest.base()).await?;
+        if let Some(step) = &manifest.step {
+            self.add_indexes(step, &mut index).await?;
+        }
+        Ok(index)
+    }
+
+    async fn stored_index(&self, manifest: &Manifest) -> Result<Index> {
         let (name, version) = (&manifest.name, &manifest.version);
         let Some(content) = manifest
             .content
             .as_ref()
-            .filter(|content| content.format == FORMAT)
+            .filter(|content| [FORMAT, FORMAT_WITH_STEPS].contains(&content.format))
         else {
             return Err(Error::Usage(format!(
                 "this program cannot read the content of {name}: use version {version}"

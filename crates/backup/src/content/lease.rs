@@ -22,7 +22,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::bundle::folder;
 use crate::directory::TEMPORARY;
-use crate::objects::Store;
+use crate::objects::{Objects, Store};
 use crate::{BackupLocation, Error, Result};
 
 /// How often a lease is renewed.
@@ -159,6 +159,16 @@ impl<'p> Lease<'p> {
             self.place
                 .problem("it does not list an object that was just written")
         })?;
+        self.claims_of(leases, now).await
+    }
+
+    /// Returns the claims of the other leases, if there is no room to write this one.
+    pub async fn others_without_own(&self) -> Result<Announced> {
+        self.claims_of(self.place.objects(LEASES).await?, chrono::Utc::now())
+            .await
+    }
+
+    async fn claims_of(&self, leases: Objects, now: chrono::DateTime<chrono::Utc>) -> Result<Announced> {
         let mut all = Announced::default();
         for (object, listed) in leases {
             // A lease dated far in the future, by a wrong clock, also counts as stale.

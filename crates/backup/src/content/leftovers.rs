@@ -62,6 +62,11 @@ impl BackupLocation {
                 .iter()
                 .chain(&others.doomed)
                 .any(|used| used.contains(backup));
+            // A follower has no lease for the bundles of its steps.
+            let is_recent = (chrono::Utc::now() - objects[object].modified).num_hours() == 0;
+            if is_recent && self.manifest(backup).await.is_ok_and(|it| it.followed.is_some()) {
+                continue;
+            }
             // Check for the manifest after reading the leases. A backup writes its manifest before it releases its
             // lease, so one of the two is seen.
             let exists = !is_leased && self.get(&format!("{backup}.json")).await?.is_some();

@@ -31,15 +31,18 @@
 //! - `bundle` and `index` define the two stored formats.
 //! - `create` makes a backup: `reuse` finds the blocks that are already stored, `copy` copies the rest, and `hold`
 //!   renews the snapshot.
+//! - `follow` adds a `step` to a backup every few seconds, and `chain` reads a backup together with its steps.
 //! - `sweep` frees the content that no backup needs, and `leftovers` removes what killed commands have left.
 //! - `lease` lets backups and sweeps run at the same time.
 //! - `read` reads bundles and reports damage, for `verify`, `repair` (into a cluster) and `extract` (into a local
 //!   directory).
 
 mod bundle;
+mod chain;
 mod copy;
 mod create;
 mod extract;
+mod follow;
 mod hold;
 mod index;
 mod lease;
@@ -48,6 +51,7 @@ mod local_tree;
 mod read;
 mod repair;
 mod reuse;
+mod step;
 mod sweep;
 #[cfg(test)]
 mod tests;
@@ -57,13 +61,19 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 
+pub use self::chain::{Step, Steps};
 pub use self::extract::Extraction;
+pub use self::follow::{FollowerStatus, Following, LAG_HELP};
 pub use self::hold::Hold;
 pub(crate) use self::lease::Lease;
 use crate::catalog::NewCatalog;
 
 /// The version of the index and bundle formats, stored in [`ContentSummary::format`](crate::ContentSummary::format).
 const FORMAT: u32 = 1;
+
+/// The version for a follower's backup. It has the same formats, but steps need further bundles in its folder. Releases
+/// that do not know steps refuse to sweep a backup location with this version.
+const FORMAT_WITH_STEPS: u32 = 2;
 
 /// The number of bundles (backup objects that contain many blocks) that are processed, and held in memory, at the same
 /// time.

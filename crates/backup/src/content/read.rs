@@ -130,7 +130,7 @@ impl BackupLocation {
             read => read?,
         };
         if read.is_err() {
-            self.manifest(&manifest.name).await?;
+            self.manifest(&manifest.base().name).await?;
         }
         Ok(read)
     }

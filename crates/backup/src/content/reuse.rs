@@ -64,6 +64,36 @@ impl Draft {
         }
     }
 
+    /// Takes the bundles of its blocks from a much larger index, and drops the blocks that it has unchanged.
+    pub fn reduce_by(&mut self, known: &Index) {
+        self.offer_from(known);
+        self.index.entries.retain(|entry| {
+            entry.bundle == NO_BUNDLE
+                || known
+                    .position(entry.block.id)
+                    .is_none_or(|at| known.entries[at].block != entry.block)
+        });
+    }
+
+    /// Takes the bundles of its blocks from `known`. The cost depends only on the size of this draft.
+    pub fn offer_from(&mut self, known: &Index) {
+        let mut numbers = BTreeMap::new();
+        let found = Vec::from_iter(
+            self.index
+                .entries
+                .iter()
+                .filter_map(|entry| known.position(entry.block.id)),
+        );
+        for entry in found.into_iter().map(|at| known.entries[at]) {
+            if let Some((name, size)) = known.bundles.get(entry.bundle as usize) {
+                let bundle = *numbers
+                    .entry(name)
+                    .or_insert_with(|| self.index.add_bundle(name.clone(), *size));
+                self.offer(&entry.block, bundle);
+            }
+        }
+    }
+
     fn offer_all(&mut self, earlier: Index) {
         let first = self.index.bundles.len() as u32;
         for entry in earlier
@@ -85,15 +115,17 @@ impl BackupLocation {
         let (own, cipher) = (new.folder(), self.cipher_of(new)?);
         let newest = self.offer_earlier(new, draft).await?;
         // Bundles that are newer than the newest backup belong to an interrupted or running backup, so no index lists
-        // them. If the newest backup is dated in the future, the names do not show the order, so consider all bundles.
+        // them. An interrupted step leaves such bundles in the folder of the newest backup.
+        // If the newest backup is dated in the future, the names do not show the order, so consider all bundles.
         let is_newer = |folder: &str| {
             newest
                 .as_deref()
-                .is_none_or(|newest| folder > newest || newest > own.as_str())
+                .is_none_or(|newest| folder >= newest || newest > own.as_str())
         };
         let mut unlisted: BTreeSet<_> = self.objects(folder(&own)).await?.into_keys().collect();
         unlisted.retain(|object| is_bundle(object) && is_newer(folder(object)));
         let listed = draft.index.bundles.iter().map(|(name, _)| name);
+        listed.clone().for_each(|name| _ = unlisted.remove(name));
         lease
             .announce(listed.chain(&unlisted).cloned().collect(), Vec::new())
             .await?;
@@ -142,7 +174,7 @@ impl BackupLocation {
         let mut newest = None;
         for old in earlier.iter().rev() {
             // Skip a backup that is damaged, or has just been deleted.
-            let Ok(index) = self.index(old).await else {
+            let Ok(index) = async { self.index(&self.last_step(old, None).await?.0).await }.await else {
                 continue;
             };
             draft.offer_all(index);

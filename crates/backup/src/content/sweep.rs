@@ -27,6 +27,8 @@ struct Needs {
     names: BTreeSet<String>,
     /// The paths of the metadata and index objects of the backups in `names`.
     objects: BTreeSet<String>,
+    /// The folders of the backups that steps may follow. All bundles in them count as needed.
+    followed: BTreeSet<String>,
     /// Maps the name of each needed bundle to its cipher, and to the sorted block numbers and lengths of its needed
     /// blocks.
     bundles: BTreeMap<String, (Cipher, Vec<(u64, u32)>)>,
@@ -48,7 +50,11 @@ impl Needs {
             .filter_map(|(object, _)| object.strip_suffix("/index"));
         names.extend(folders.filter_map(|folder| Some(folder.rsplit_once('/')?.1.to_owned())));
         for name in &names - &self.names {
-            lease.keep().await?;
+            if let Err(error) = lease.keep().await
+                && !error.is_full()
+            {
+                return Err(error);
+            }
             match self.add(place, &name).await {
                 Ok(()) => drop(self.names.insert(name)),
                 Err(Error::NotFound(_)) => {}
@@ -72,6 +78,8 @@ impl Needs {
             return Ok(());
         }
         let cipher = place.cipher_of(&manifest)?;
+        self.followed
+            .extend(manifest.followed.as_ref().map(|_| manifest.folder()));
         for (bundle, blocks) in place.index(&manifest).await?.by_bundle(|_| true).0 {
             let (_, needed) = self
                 .bundles
@@ -95,6 +103,7 @@ impl Needs {
         };
         !others.uses(bundle)
             && !self.objects.contains(object)
+            && !self.followed.contains(folder(object))
             && self.bundles.get(bundle).is_none_or(is_sparse)
     }
 }
@@ -128,6 +137,25 @@ impl BackupLocation {
         freed
     }
 
+    /// Deletes unused objects until `lease` can be written. That is safe without a lease, because no backup can begin
+    /// where there is no room for its own lease.
+    async fn make_room(&self, objects: &[(String, u64)], needs: &mut Needs, lease: &Lease<'_>) -> Result<()> {
+        let mut candidates = Vec::from_iter(objects.iter().filter(|(object, _)| !object.ends_with(DAMAGED)));
+        candidates.sort_by_key(|(_, size)| *size);
+        loop {
+            let full = match lease.announce(Vec::new(), Vec::new()).await {
+                Err(full) if full.is_full() => full,
+                announced => return announced,
+            };
+            let others = lease.others_without_own().await?;
+            needs.update(self, lease, objects).await?;
+            candidates.retain(|(object, size)| {
+                needs.is_wasteful(object, *size, &others) && !needs.bundles.contains_key(object)
+            });
+            self.remove(&candidates.pop().ok_or(full)?.0).await?;
+        }
+    }
+
     async fn sweep_among(&self, mut objects: Vec<(String, u64)>, lease: &Lease<'_>) -> Result<u64> {
         let mut needs = Needs::default();
         // The first pass finds the candidates. The second pass announces them in the lease and checks them again. Only
@@ -137,7 +165,10 @@ impl BackupLocation {
                 .iter()
                 .filter(|_| announces)
                 .map(|(object, _)| object.clone());
-            lease.announce(Vec::new(), doomed.collect()).await?;
+            match lease.announce(Vec::new(), doomed.collect()).await {
+                Err(full) if full.is_full() => self.make_room(&objects, &mut needs, lease).await?,
+                announced => announced?,
+            }
             // Read the leases before the manifests. A backup writes its manifest before it releases its lease, so one
             // of the two is seen.
             let others = lease.others().await?;

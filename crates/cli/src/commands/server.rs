@@ -114,6 +114,9 @@ pub struct ServerArguments {
     /// use its newest backup, or LOCATION/NAME
     #[arg(long, value_name = "BACKUP")]
     pub restore: Option<String>,
+    /// With --restore, take the last backup or step up to this time, such as 14:02 or 10m
+    #[arg(long, value_name = "TIME", requires = "restore")]
+    pub at: Option<String>,
     /// The file with the key that decrypts the backup of --restore [default: MINFS_BACKUP_KEY_FILE]
     #[arg(long, value_name = "FILE", requires = "restore")]
     pub key_file: Option<PathBuf>,

@@ -12,20 +12,29 @@ pub(super) async fn show(client: &Client, out: &mut Output, name: &str) -> Resul
     let found = client
         .find_users(FindUsersRequest {
             explain: name.to_owned(),
+            names: vec![name.to_owned()],
             ..FindUsersRequest::default()
         })
         .await?;
+    let may_back_up = found.users.iter().any(|user| user.may_back_up);
     if out.json() {
-        let rights = Vec::from_iter(found.rights.iter().map(document));
+        let mut rights = Vec::from_iter(found.rights.iter().map(document));
+        rights.extend(
+            may_back_up.then(|| json!({"path": "/", "right": "backup", "rule": null, "as_user": null})),
+        );
         out.document(&json!({"user": name, "rights": rights, "people": found.people}));
         return Ok(Exit::Ok);
     }
-    if found.rights.is_empty() {
+    if found.rights.is_empty() && !may_back_up {
         out.line(format!("no grant and no rule gives {name} a right"));
     } else {
+        let backup = may_back_up.then(|| ["backup", "/", "a grant"].map(str::to_owned));
         let head = ["RIGHT", "PATH", "GIVEN BY"].map(str::to_owned);
         out.table(&Vec::from_iter(
-            [head].into_iter().chain(found.rights.iter().map(row)),
+            [head]
+                .into_iter()
+                .chain(backup)
+                .chain(found.rights.iter().map(row)),
         ));
     }
     if !found.people.is_empty() {

@@ -213,6 +213,8 @@ pub(crate) enum Right {
     /// Everything that write allows, plus delete permanently, set quotas and grant rights. At /, this right
     /// allows every operation
     Administer,
+    /// Copy the whole site with `minfs backup follow`, and change nothing. Only at /
+    Backup,
 }
 
 /// Runs a subcommand of `minfs user`.
@@ -251,11 +253,21 @@ pub(crate) async fn run(client: &Client, out: &mut Output, command: UserCommand)
         UserCommand::Add { uid, groups, name } => (name, Change::Add(NewUser { uid, groups })),
         UserCommand::Delete { name } => (name, Change::Delete(true)),
         UserCommand::Revoke { name, path } => (name, Change::Revoke(path)),
+        UserCommand::Grant {
+            name,
+            right: Right::Backup,
+            path,
+        } if path == "/" => (name, Change::GrantBackup(true)),
         UserCommand::Grant { name, right, path } => {
             let right = match right {
                 Right::Read => admin::Right::Read,
                 Right::Write => admin::Right::Write,
                 Right::Administer => admin::Right::Administer,
+                Right::Backup => {
+                    return Err(Failure::Usage(
+                        "a backup covers the whole site: grant that right at /".to_owned(),
+                    ));
+                }
             };
             let right = right.into();
             (name, Change::Grant(Grant { path, right }))
@@ -347,7 +359,8 @@ async fn list(client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let grants = user
             .grants
             .iter()
-            .map(|grant| format!("{} {}", grants::word(grant.right()), grant.path));
+            .map(|grant| format!("{} {}", grants::word(grant.right()), grant.path))
+            .chain(user.may_back_up.then(|| "backup /".to_owned()));
         let keys = user.keys.iter().map(|key| key.id.clone());
         let (grants, keys) = (
             grants.collect::<Vec<_>>().join(", "),
@@ -397,6 +410,7 @@ async fn keys(client: &Client, out: &mut Output, name: &str) -> Result<Exit, Fai
 fn document(user: &User) -> serde_json::Value {
     let grants = user.grants.iter();
     let grants = grants.map(|grant| json!({"path": grant.path, "right": grants::word(grant.right())}));
+    let grants = grants.chain(user.may_back_up.then(|| json!({"path": "/", "right": "backup"})));
     let keys = user.keys.iter();
     let keys = keys.map(|key| {
         let used = (key.used_ms != 0).then(|| time(key.used_ms));

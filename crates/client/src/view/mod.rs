@@ -15,6 +15,7 @@
 
 mod advice;
 mod data_servers;
+mod followers;
 mod fsck;
 mod meta_servers;
 mod room;
@@ -30,6 +31,7 @@ use serde::{Serialize, Serializer};
 
 pub use self::advice::Advice;
 pub use self::data_servers::{DataServer, DataServerState};
+pub use self::followers::Follower;
 pub use self::fsck::{
     CheckPages, FileCheck, FileHealth, FileReport, IF_BLOCKS_ARE_LOST, Verdict, check_files,
 };
@@ -57,6 +59,8 @@ pub struct ClusterView {
     pub relocations: u64,
     /// Whether all servers must encrypt their data at rest, or `None` if the leader did not provide its status.
     pub encryption_required: Option<bool>,
+    /// The copies that `minfs backup follow` keeps elsewhere.
+    pub followers: Vec<Follower>,
     /// The problems that need an operator's attention.
     pub advice: Vec<Advice>,
 }
@@ -110,6 +114,18 @@ impl ClusterView {
                 .into_iter()
                 .map(|what| Advice::Problem { what }),
         );
+        let followers = Vec::from_iter(
+            newest
+                .iter()
+                .flat_map(|status| &status.followers)
+                .map(Follower::from),
+        );
+        advice.extend(
+            followers
+                .iter()
+                .filter(|it| it.is_stalled)
+                .map(|it| Advice::Problem { what: it.to_string() }),
+        );
         advice.extend(Advice::for_security(statuses));
         let mut data_servers = upkeep.map(DataServer::all);
         for server in data_servers.iter_mut().flatten() {
@@ -127,6 +143,7 @@ impl ClusterView {
             data_servers,
             relocations: upkeep.map_or(0, |upkeep| upkeep.relocations),
             encryption_required: upkeep.map(|upkeep| upkeep.encryption_required),
+            followers,
             advice,
         }
     }

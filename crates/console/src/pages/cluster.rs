@@ -76,6 +76,7 @@ struct Cluster {
     repairs: Option<[String; 3]>,
     /// The state of the scheduled backups, or `None` if there is no schedule.
     backup: Option<Backup>,
+    followers: Vec<view::Follower>,
     certificates: Vec<(String, Time)>,
     hosts: Vec<Host>,
     /// Whether mounts and commands on other machines connect with TLS.
@@ -197,6 +198,7 @@ pub(crate) async fn cluster(visit: &Visit) -> Result<Response> {
         backup,
         certificates,
         has_entrance: console.has_entrance(),
+        followers: cluster.followers.clone(),
         hosts: servers::by_host(&cluster),
         counters: reachable
             .iter()

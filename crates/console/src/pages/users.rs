@@ -39,10 +39,13 @@ impl Account {
                 format!("&path={}", encode(&grant.path)),
             )
         };
+        let backup = user
+            .may_back_up
+            .then(|| ("backup".to_owned(), "/".to_owned(), "&path=/".to_owned()));
         Account {
             is_person: is_person(&user),
             url: format!("{view}?user={}", encode(&user.name)),
-            grants: user.grants.iter().map(grant).collect(),
+            grants: user.grants.iter().map(grant).chain(backup).collect(),
             keys: user
                 .keys
                 .into_iter()

@@ -326,10 +326,8 @@ pub(crate) async fn get_object_acl(
     let (call, object) = authorizer
         .object(Action::GetObjectAcl, (bucket, key), version_id.as_deref())
         .await?;
-    let (owners, settings) = (
-        call.owners(bucket, [object.node.uid].into()).await?,
-        call.session.bucket(bucket).await?,
-    );
+    let owners = call.owners(bucket, [object.node.uid].into()).await?;
+    let settings = call.session.bucket(bucket).await?;
     let acl = settings
         .access
         .stored

@@ -188,3 +188,5 @@ pub const WITH_ALIGNMENT: u32 = 17;
 pub const WITH_USER_INDEXES: u32 = 17;
 /// The state has the rules, the people and the sign-ins of single sign-on, and computes people's rights from them.
 pub const WITH_SIGN_ON: u32 = 17;
+/// A user can have the right to follow the cluster with a backup, and a backup recalls write leases softly.
+pub const WITH_FOLLOWERS: u32 = 17;

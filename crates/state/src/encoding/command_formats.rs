@@ -66,6 +66,7 @@ fn format_of_op(op: &Op) -> u32 {
             | UserChange::Revoke { .. }
             | UserChange::AddKey { .. }
             | UserChange::DeleteKey { .. } => WITH_USERS,
+            UserChange::GrantBackup => WITH_FOLLOWERS,
             UserChange::LabelKey { .. } => WITH_KEY_LABELS,
         },
     }
@@ -89,6 +90,7 @@ fn format_of_upkeep_op(op: &UpkeepOp) -> u32 {
         UpkeepOp::ReviewWrites { .. } => WITH_QUOTA_RESERVATIONS,
         UpkeepOp::ExpireEarly { .. } => WITH_EARLY_EXPIRY,
         UpkeepOp::SetSignOnRules(_) | UpkeepOp::RecordToken(_) => WITH_SIGN_ON,
+        UpkeepOp::AskMountsToFlush => WITH_FOLLOWERS,
         UpkeepOp::NoteKeyUses { .. } => WITH_KEY_LABELS,
         UpkeepOp::ResealKey { .. } => WITH_RESEALED_KEYS,
         UpkeepOp::RecordDelivery { .. } => WITH_INLINE_CONTENT,

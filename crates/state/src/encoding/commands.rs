@@ -233,6 +233,7 @@ fn upkeep_op_to_proto(op: &UpkeepOp) -> pb::command::Op {
             limit: *limit,
             horizon: horizon.0,
         }),
+        UpkeepOp::AskMountsToFlush => P::AskMountsToFlush(true),
         UpkeepOp::SetSignOnRules(rules) => P::SetSignOnRules(rules.clone()),
         UpkeepOp::RecordToken(token) => P::RecordToken(token.clone()),
         UpkeepOp::NoteKeyUses { keys } => P::NoteKeyUses(pb::NoteKeyUses {
@@ -427,6 +428,7 @@ fn op_from_proto(op: pb::command::Op) -> Result<Op, DecodeError> {
         P::DisputeBlocks(pb::DisputeBlocks { blocks }) => Op::Upkeep(UpkeepOp::DisputeBlocks {
             blocks: blocks.into_iter().map(BlockId).collect(),
         }),
+        P::AskMountsToFlush(_) => Op::Upkeep(UpkeepOp::AskMountsToFlush),
         P::SetSignOnRules(rules) => Op::Upkeep(UpkeepOp::SetSignOnRules(rules)),
         P::RecordToken(token) => Op::Upkeep(UpkeepOp::RecordToken(token)),
         P::NoteKeyUses(pb::NoteKeyUses { keys }) => Op::Upkeep(UpkeepOp::NoteKeyUses {

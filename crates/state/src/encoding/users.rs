@@ -55,6 +55,7 @@ pub fn user_op_to_proto(op: &UserOp) -> pb::UserChange {
             uid: *uid,
             groups: groups.clone(),
         }),
+        UserChange::GrantBackup => P::GrantBackup(true),
         UserChange::Delete => P::Delete(true),
         UserChange::Grant { path, right } => P::Grant(grant_to_proto(path.as_str(), *right)),
         UserChange::Revoke { path } => P::Revoke(path.to_string()),
@@ -99,7 +100,10 @@ pub fn user_op_from_proto(change: pb::UserChange) -> Result<UserOp, DecodeError>
             UserChange::LabelKey { id, label }
         }
         Some(P::DeleteKey(id)) => UserChange::DeleteKey { id },
-        Some(P::Delete(false)) | None => return Err(invalid(format!("no change of user {user} is given"))),
+        Some(P::GrantBackup(true)) => UserChange::GrantBackup,
+        Some(P::Delete(false) | P::GrantBackup(false)) | None => {
+            return Err(invalid(format!("no change of user {user} is given")));
+        }
     };
     Ok(UserOp { user, change })
 }

@@ -40,6 +40,7 @@ mod error;
 #[doc(hidden)]
 pub mod fuzzing;
 mod generation;
+pub mod journal;
 pub mod scratch;
 pub mod snapshot;
 mod state_dir;
@@ -91,6 +92,7 @@ pub struct Storage {
     changes: watch::Sender<RecentChanges>,
     changed_blocks: watch::Sender<RecordChanges>,
     recalls: Arc<Recalls>,
+    journal: journal::Journal,
     /// Cleared while the state is known to have no clock corrections.
     may_have_corrections: Arc<AtomicBool>,
     costs: costs::ApplyCosts,
@@ -174,6 +176,7 @@ impl Storage {
             changes: watch::Sender::new(RecentChanges::since(last_stamp)),
             changed_blocks: watch::Sender::default(),
             recalls: Arc::default(),
+            journal: journal::Journal::default(),
             may_have_corrections: Arc::new(true.into()),
             costs: costs::ApplyCosts::default(),
             snapshots,
@@ -193,6 +196,7 @@ impl Storage {
             changes: self.changes.subscribe(),
             changed_blocks: self.changed_blocks.subscribe(),
             recalls: self.recalls.clone(),
+            journal: self.journal.clone(),
             may_have_corrections: self.may_have_corrections.clone(),
         }
     }
@@ -214,8 +218,11 @@ impl Storage {
     pub fn apply(&mut self, records: &[LogRecord]) -> Result<Vec<Vec<Applied>>, StorageError> {
         let generation = self.current.load();
         let mut txn = generation.write()?;
+        *txn.page() = self.journal.new_page();
+        let mut last_change = 0;
         let mut outcomes = Vec::with_capacity(records.len());
         for record in records {
+            let mut is_news = false;
             outcomes.push(match &record.content {
                 RecordContent::Blank => Vec::new(),
                 RecordContent::Batch(bytes) => {
@@ -223,6 +230,7 @@ impl Storage {
                         what: format!("log entry {}", record.log_id.index),
                         source,
                     })?;
+                    is_news = commands.iter().any(|command| journal::is_news(&command.op));
                     let mut spent = 0;
                     self.costs
                         .measure(&commands, |command| apply(&mut txn, command, &mut spent))?
@@ -235,7 +243,18 @@ impl Storage {
                     Vec::new()
                 }
             });
+            if is_news || txn.has_changed_names() {
+                last_change = record.log_id.index;
+            }
             txn.end_entry(&record.log_id)?;
+        }
+        if let Some(first) = records.first() {
+            // This comes before the commit, so that the journal is never behind a reader of the state.
+            self.journal.add(
+                first.log_id.index.saturating_sub(1),
+                txn.page().take(),
+                last_change,
+            );
         }
         let changes = txn.take_changes();
         let (format, recalled) = (txn.format(), std::mem::take(&mut txn.recalled));
@@ -326,6 +345,7 @@ impl Storage {
         let last_stamp = view.counters()?.last_stamp;
         drop(view);
         self.may_have_corrections.store(true, Ordering::SeqCst);
+        self.journal.add(0, None, 0);
         let old = self.current.swap(Arc::new(prepared.generation));
         old.remove_when_unused();
         // A snapshot does not say which names differ from the old state, so start a new, empty list of recent changes.
@@ -395,10 +415,16 @@ pub struct StateReader {
     changes: watch::Receiver<RecentChanges>,
     changed_blocks: watch::Receiver<RecordChanges>,
     recalls: Arc<Recalls>,
+    journal: journal::Journal,
     may_have_corrections: Arc<AtomicBool>,
 }
 
 impl StateReader {
+    /// The journal of the recently changed records.
+    pub fn journal(&self) -> &journal::Journal {
+        &self.journal
+    }
+
     /// Reads from one immutable view of the state: the newest that was committed before this call. `read` must not
     /// block.
     ///

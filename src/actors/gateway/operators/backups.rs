@@ -35,7 +35,14 @@ pub(super) async fn locate_blocks(
     }
     backend.neighbours.raft_node.await_read(call).await?;
     let (office, writer) = (backend.settings.tickets.clone(), call.requester.subject.clone());
+    let reader = call.reader();
     let locate = move |view: &StateView<'_>| {
+        if request.to_write {
+            reader
+                .look(view)?
+                .access
+                .check_path(minfs_state::domain::state::Right::Administer, "/")?;
+        }
         let locator = match request.to_write {
             true => Locator::new(view).with_tickets_to_write(&office, 0, &writer),
             false => Locator::new(view).with_tickets(&office, &[Operation::Read]),

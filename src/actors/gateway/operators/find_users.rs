@@ -6,9 +6,10 @@ use minfs_proto::admin::{
     ExplainedRight, FindUsersRequest, FindUsersResponse, KeyInfo, ListUsersResponse, User,
 };
 use minfs_proto::limits::MAX_FOUND_USERS;
+use minfs_security::Secrets;
 use minfs_state::domain::access::indexes;
 use minfs_state::domain::access::people::{self, Standing};
-use minfs_state::domain::access::rights::is_below;
+use minfs_state::domain::access::rights::{is_below, is_follower};
 use minfs_state::domain::command::Refusal;
 use minfs_state::domain::state::{self, Index, Right, RuleSet};
 use minfs_state::domain::tables::ReadTables;
@@ -16,6 +17,7 @@ use minfs_state::encoding::grant_to_proto;
 use minfs_state::storage::tables::StateView;
 use prost::Message;
 
+use super::memberships::FormerSession;
 use crate::gateway::backend::Backend;
 use crate::gateway::call::Call;
 use crate::gateway::scanner::ScanError;
@@ -53,6 +55,7 @@ pub(super) async fn find_users(
     }
     backend.neighbours.raft_node.await_read(call).await?;
     let reader = call.reader();
+    let secrets = backend.settings.security.secrets.clone();
     let read = move |view: &StateView<'_>| {
         let access = reader.look(view)?.access;
         let mut found = if access.check_path(Right::Administer, "/").is_ok() {
@@ -60,9 +63,12 @@ pub(super) async fn find_users(
         } else {
             request.among(Vec::from_iter(access.user().cloned().map(user_to_proto)))
         };
+        for user in found.users.iter_mut().filter(|_| !request.only_names) {
+            user.may_back_up = is_follower(view, &user.name)?;
+        }
         if !request.explain.is_empty() {
             let may_see = found.sees_all || access.is_by(&request.explain);
-            if !may_see || !explain(view, &request.explain, &mut found)? {
+            if !may_see || !explain(view, secrets.as_deref(), &request.explain, &mut found)? {
                 return Err(Refusal::not_found(format!(
                     "there is no user {}, or you may not see it",
                     request.explain
@@ -125,7 +131,12 @@ fn among_all(view: &StateView<'_>, request: &FindUsersRequest) -> Result<FindUse
 }
 
 /// Adds the rights of the user or the person `name` to `found`. Returns whether there is one with that name.
-fn explain(view: &StateView<'_>, name: &str, found: &mut FindUsersResponse) -> Result<bool, ScanError> {
+fn explain(
+    view: &StateView<'_>,
+    secrets: Option<&Secrets>,
+    name: &str,
+    found: &mut FindUsersResponse,
+) -> Result<bool, ScanError> {
     let Some(user) = view.user(name)? else {
         let mut people = people::named(view, name)?;
         people.retain(|person| !person.recent.is_empty());
@@ -140,7 +151,12 @@ fn explain(view: &StateView<'_>, name: &str, found: &mut FindUsersResponse) -> R
         grant: Some(grant_to_proto(path, *right)),
         ..ExplainedRight::default()
     };
-    found.rights = match people::of_user(view, &user)? {
+    let former = secrets.and_then(|secrets| FormerSession::of_person(secrets, &user));
+    let standing = match former.zip(view.sign_on_rules(RuleSet::Current)?) {
+        Some((former, rules)) => Some(people::of_session(view, &user, &former.name(&rules))?),
+        None => people::of_user(view, &user)?,
+    };
+    found.rights = match standing {
         Some(standing) => by_rules(view, &standing)?,
         None => user.grants.iter().map(own).collect(),
     };
@@ -192,5 +208,6 @@ fn user_to_proto(user: state::User) -> User {
         name: user.name,
         uid: user.uid,
         groups: user.groups,
+        may_back_up: false,
     }
 }

@@ -41,6 +41,7 @@ mod data_servers;
 mod encryption;
 mod erasure;
 mod find_users;
+mod follow;
 mod lost_blocks;
 mod memberships;
 mod mounts;
@@ -102,6 +103,28 @@ impl AdminService for OperatorService {
         let (call, message) = self.0.accept(request);
         self.0
             .respond(&call, read_state::read_state(&self.0, &call, message).await)
+    }
+
+    type FollowStateStream = BoxStream<ReadStateResponse>;
+
+    async fn follow_state(
+        &self,
+        request: Request<admin::FollowStateRequest>,
+    ) -> Result<Response<Self::FollowStateStream>, Status> {
+        let (mut call, message) = self.0.accept(request);
+        // The audit log gets a line for each whole state, and none for the steps.
+        if message.since_hash.is_empty() {
+            call.requester.rule = Rule::Command;
+        }
+        self.0
+            .respond(&call, follow::follow_state(&self.0, &call, message).await)
+    }
+
+    async fn report_follower(
+        &self,
+        request: Request<admin::ReportFollowerRequest>,
+    ) -> Result<Response<admin::ReportFollowerResponse>, Status> {
+        self.0.dispatch(request, follow::report_follower).await
     }
 
     async fn locate_blocks(
@@ -356,6 +379,7 @@ async fn node_status(backend: &Backend, call: &Call) -> Result<GetNodeStatusResp
     condition.problems.extend(backend.settings.at_rest.problems());
     let if_backups = |id: u32| backend.settings.backup_to.as_ref().map_or(0, |_| id);
     Ok(GetNodeStatusResponse {
+        followers: backend.neighbours.followers.all(state)?,
         uid: if_backups(rustix::process::geteuid().as_raw()),
         gid: if_backups(rustix::process::getegid().as_raw()),
         condition: Some(condition).filter(|it| *it != admin::Condition::default()),

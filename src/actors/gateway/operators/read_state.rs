@@ -3,7 +3,6 @@
 //! The handler creates a snapshot, and sends the state as it was immediately after that snapshot's log entry. So the
 //! snapshot protects exactly the blocks that the files in the sent state use.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 use bytes::Bytes;
@@ -13,6 +12,7 @@ use minfs_backup::{Hold, Key};
 use minfs_proto::admin::read_state_response::Content;
 use minfs_proto::admin::{ReadStateRequest, ReadStateResponse, StateSummary, StoredBlocks};
 use minfs_proto::ids::InodeId;
+use minfs_proto::state_hash::Record;
 use minfs_security::Secrets;
 use minfs_state::background;
 use minfs_state::domain::blocks::checksums::ChecksumReader;
@@ -47,11 +47,11 @@ const PRELOADED_BYTES: u64 = 512 << 20;
 /// The maximum length of [`ReadStateRequest::copier`], in bytes.
 const MAX_COPIER: usize = 40;
 
-type Pieces = mpsc::Sender<Result<ReadStateResponse, Status>>;
+pub(super) type Pieces = mpsc::Sender<Result<ReadStateResponse, Status>>;
 
 /// Creates a snapshot, and streams the state as it was at that snapshot.
 pub(super) async fn read_state(
-    backend: &Arc<Backend>,
+    backend: &Backend,
     call: &Call,
     ReadStateRequest { copier, key_id }: ReadStateRequest,
 ) -> Result<BoxStream<ReadStateResponse>, Failure> {
@@ -61,16 +61,27 @@ pub(super) async fn read_state(
     }
     let (backup, with_content) = (new_name(), !copier.is_empty());
     let name = match with_content {
-        true => Hold::new(backup.clone(), copier).to_string(),
-        false => backup.clone(),
+        true => Hold::new(backup, copier).to_string(),
+        false => backup,
     };
+    backend.recaller.ask_mounts_to_flush(call).await?;
+    let (view, summary) = capture(backend, call, name).await?;
+    Ok(stream_whole(backend, view, summary, key_id, with_content))
+}
+
+/// Creates the snapshot `name` without recalling a lease, and returns the state as it was at that snapshot.
+pub(super) async fn capture(
+    backend: &Backend,
+    call: &Call,
+    name: String,
+) -> Result<(StateView<'static>, StateSummary), Failure> {
     let neighbours = &backend.neighbours;
     let copied = neighbours.store.copy_at_snapshot(call, name.clone()).await?;
     let create = ClientOp::CreateSnapshot {
         name: name.clone(),
         at: Stamp::PRESENT,
     };
-    let at = match backend.propose(call, create).await? {
+    let at = match neighbours.raft_node.propose(call, create).await? {
         Outcome::SnapshotCreated { at } => at,
         other => return Err(Failure::reused_request_id(&other)),
     };
@@ -84,11 +95,22 @@ pub(super) async fn read_state(
     }
     let mut summary = summary(status, &view, name, at)?;
     summary.replication = backend.settings.replication;
+    Ok((view, summary))
+}
+
+/// Streams all records of `view`.
+pub(super) fn stream_whole(
+    backend: &Backend,
+    view: StateView<'static>,
+    mut summary: StateSummary,
+    key_id: String,
+    with_content: bool,
+) -> BoxStream<ReadStateResponse> {
+    let backup = summary.snapshot.clone();
     log::info!(
         "reading the state at log entry {} for {backup}",
         summary.log_index
     );
-    let (send, pieces) = mpsc::channel(PIECES);
     let secret = backend
         .settings
         .security
@@ -97,7 +119,7 @@ pub(super) async fn read_state(
         .filter(|_| !key_id.is_empty());
     let secret = secret.zip(backend.settings.backup_key_file.clone());
     let state = backend.scanner.state.clone();
-    tokio::spawn(background::run("backup", move || {
+    stream_of(backend, move |client| {
         // Load a small state into the page cache first. The client receives the first message (the summary) only
         // afterwards.
         if state.bytes_on_disk() <= PRELOADED_BYTES {
@@ -109,7 +131,18 @@ pub(super) async fn read_state(
             let sealed = sealed.inspect_err(|error| log::warn!("{backup} lacks {}: {error}", Secrets::FILE));
             summary.sealed_secret = sealed.unwrap_or_default();
         }
-        if let Err(error) = send_state(&view, summary, with_content, &send) {
+        send_state(&view, summary, with_content, client)
+    })
+}
+
+/// Runs `produce` on a thread with low priority, and streams what it sends.
+pub(super) fn stream_of(
+    backend: &Backend,
+    produce: impl FnOnce(&Pieces) -> Result<(), StorageError> + Send + 'static,
+) -> BoxStream<ReadStateResponse> {
+    let (send, pieces) = mpsc::channel(PIECES);
+    tokio::spawn(background::run("backup", move || {
+        if let Err(error) = produce(&send) {
             log::error!("the state cannot be read for a backup: {error}");
             let _ = send.blocking_send(Err(Status::unavailable(error.to_string())));
         }
@@ -118,12 +151,12 @@ pub(super) async fn read_state(
         let piece = pieces.recv().await?;
         Some((piece, pieces))
     });
-    Ok(pieces.take_until(backend.stopped()).boxed())
+    pieces.take_until(backend.stopped()).boxed()
 }
 
 /// Returns a name for a new backup, based on the current time. Backups that start in the same millisecond get different
 /// names, or they would share their objects.
-fn new_name() -> String {
+pub(super) fn new_name() -> String {
     static LAST_MS: AtomicI64 = AtomicI64::new(0);
     // If the clock was set back by more than a second, use the clock again instead of counting up from the last name.
     let now = unix_ms();
@@ -181,43 +214,76 @@ fn send_state(
         .removed_from(view.state_hash()?.unwrap_or_default())
         .to_bytes()
         .to_vec();
-    let send = |content, blocks| {
-        let content = Some(content);
-        client
-            .blocking_send(Ok(ReadStateResponse { content, blocks }))
-            .is_ok()
-    };
-    if !send(Content::Summary(summary), Vec::new()) {
-        return Ok(());
-    }
-    let (mut piece, mut blocks) = (Vec::with_capacity(PIECE_BYTES), Vec::new());
-    let mut checksums = ChecksumReader::default();
+    let mut sender = RecordSender::begin(view, summary, with_content, client);
     view.for_each_record(|record| {
         if left_out.contains(record) {
             return Ok(true);
         }
-        write_record(&mut piece, record);
-        if with_content && let Some(used) = stored_run(record)? {
-            for stored in stored_blocks(view, &mut checksums, &used, left_out.crc32c(used.run.first)) {
-                blocks.push(stored?);
-                if blocks.len() == PIECE_BLOCKS
-                    && !send(
-                        Content::Records(std::mem::take(&mut piece).into()),
-                        std::mem::take(&mut blocks),
-                    )
-                {
+        sender.add(record, &left_out)
+    })?;
+    sender.flush();
+    Ok(())
+}
+
+/// Packs records, and the blocks that they describe, into the messages of a stream.
+pub(super) struct RecordSender<'a, 'v> {
+    view: &'a StateView<'v>,
+    client: &'a Pieces,
+    with_content: bool,
+    piece: Vec<u8>,
+    blocks: Vec<StoredBlocks>,
+    checksums: ChecksumReader,
+}
+
+impl<'a, 'v> RecordSender<'a, 'v> {
+    /// Sends the summary.
+    pub fn begin(
+        view: &'a StateView<'v>,
+        summary: StateSummary,
+        with_content: bool,
+        client: &'a Pieces,
+    ) -> Self {
+        // If the client is gone, the next message shows that.
+        let _ = client.blocking_send(Ok(ReadStateResponse {
+            content: Some(Content::Summary(summary)),
+            blocks: Vec::new(),
+        }));
+        RecordSender {
+            view,
+            client,
+            with_content,
+            piece: Vec::new(),
+            blocks: Vec::new(),
+            checksums: ChecksumReader::default(),
+        }
+    }
+
+    /// Adds a record. Returns whether the client is still there.
+    pub fn add(&mut self, record: Record<'_>, delivered: &DeliveredContents) -> Result<bool, StorageError> {
+        write_record(&mut self.piece, record);
+        if self.with_content
+            && let Some(used) = stored_run(record)?
+        {
+            let mut checksums = std::mem::take(&mut self.checksums);
+            for stored in stored_blocks(self.view, &mut checksums, &used, delivered.crc32c(used.run.first)) {
+                self.blocks.push(stored?);
+                if self.blocks.len() == PIECE_BLOCKS && !self.flush() {
                     return Ok(false);
                 }
             }
+            self.checksums = checksums;
         }
-        if piece.len() < PIECE_BYTES {
-            return Ok(true);
-        }
-        let records = Bytes::from(std::mem::replace(&mut piece, Vec::with_capacity(PIECE_BYTES)));
-        Ok(send(Content::Records(records), std::mem::take(&mut blocks)))
-    })?;
-    send(Content::Records(piece.into()), blocks);
-    Ok(())
+        Ok(self.piece.len() < PIECE_BYTES || self.flush())
+    }
+
+    /// Sends what was added. Returns whether the client is still there.
+    pub fn flush(&mut self) -> bool {
+        let content = Some(Content::Records(Bytes::from(std::mem::take(&mut self.piece))));
+        let blocks = std::mem::take(&mut self.blocks);
+        self.client
+            .blocking_send(Ok(ReadStateResponse { content, blocks }))
+            .is_ok()
+    }
 }
 
 /// Describes each block of a written run with its writer's checksum. `of_content` is the checksum of the run's inline

@@ -7,12 +7,15 @@ use minfs_proto::admin::{
     AddKeyRequest, AddKeyResponse, ChangeUserRequest, ChangeUserResponse, GetKeyRequest, GetKeyResponse,
 };
 use minfs_proto::limits::{MAX_MEMBERSHIP_BYTES, check_secret, is_membership_key};
+use minfs_proto::raft::RecordToken;
 use minfs_state::domain::access::{indexes, people};
-use minfs_state::domain::command::{Refusal, Subject, UserChange, UserOp};
+use minfs_state::domain::command::{Refusal, Subject, UpkeepOp, UserChange, UserOp};
+use minfs_state::domain::state::Right;
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::encoding::user_op_from_proto;
 use minfs_state::storage::tables::StateView;
 
+use super::memberships;
 use crate::gateway::backend::Backend;
 use crate::gateway::call::Call;
 use crate::gateway::guard::owner_of;
@@ -29,13 +32,52 @@ pub(super) async fn change_user(
         return Err(Refusal::invalid_argument("a key is added with AddKey").into());
     }
     // A gateway of release 0.6.0 copies the grants of rules to people's users, and must be able to do so in an upgrade.
-    if matches!(op.change, UserChange::Grant { .. } | UserChange::Revoke { .. })
-        && !call.is_by_gateway_itself()
+    if matches!(
+        op.change,
+        UserChange::Grant { .. } | UserChange::GrantBackup | UserChange::Revoke { .. }
+    ) && !call.is_by_gateway_itself()
     {
         refuse_for_person(backend, call, &op.user).await?;
     }
+    if op.change == UserChange::Delete && op.user.contains('.') {
+        record_former_person(backend, call, op.user.clone()).await?;
+    }
     backend.propose(call, op).await?;
     Ok(ChangeUserResponse {})
+}
+
+/// Records the person `name` if only release 0.6.0 has seen her, so that she can be deleted like anybody else.
+async fn record_former_person(backend: &Backend, call: &Call, name: String) -> Result<(), Failure> {
+    let Some(secrets) = backend.settings.security.secrets.clone() else {
+        return Ok(());
+    };
+    backend.neighbours.raft_node.await_read(call).await?;
+    let reader = call.reader();
+    let find = move |view: &StateView<'_>| {
+        let is_known = view.user(&name)?.is_some() || !people::named(view, &name)?.is_empty();
+        if is_known
+            || reader
+                .look(view)?
+                .access
+                .check_path(Right::Administer, "/")
+                .is_err()
+        {
+            return Ok(None);
+        }
+        memberships::find_unrecorded(view, &secrets, &name)
+    };
+    if let Some(token) = backend.scanner.scan(call, find).await? {
+        let record = UpkeepOp::RecordToken(Box::new(RecordToken {
+            token: Some(token),
+            ..RecordToken::default()
+        }));
+        backend
+            .neighbours
+            .raft_node
+            .propose(&Call::within(call.deadline), record)
+            .await?;
+    }
+    Ok(())
 }
 
 /// Fails if `name` is a person of single sign-on, for whom a grant would have no effect.

@@ -541,6 +541,7 @@ fn neighbours(
 ) -> GatewayNeighbours {
     GatewayNeighbours {
         key_uses: Default::default(),
+        followers: Default::default(),
         leadership,
         members: watch::Sender::default().subscribe(),
         membership: MembershipClient::new(mpsc::channel(1).0),

@@ -284,6 +284,13 @@ impl Secured {
                 )
             }
             Rpc::SignIn => ask!(admin.sign_in(minfs_proto::admin::SignInRequest::default())),
+            Rpc::FollowState => ask!(admin.follow_state(minfs_proto::admin::FollowStateRequest {
+                since_hash: vec![0; 16],
+                ..Default::default()
+            })),
+            Rpc::ReportFollower => {
+                ask!(admin.report_follower(minfs_proto::admin::ReportFollowerRequest::default()))
+            }
             Rpc::OfferBlocks => {
                 let offer = minfs_proto::admin::OfferBlocksRequest {
                     data_server: "ds-1".into(),
@@ -474,7 +481,12 @@ async fn no_call_gets_anything_with_a_wrong_identity() {
 #[actix::test]
 async fn a_gateway_operates_the_cluster_only_for_an_administrator() {
     let secured = Secured::start().await;
-    let of_operators = |rpc: &Rpc| matches!(rule_of(*rpc), Rule::Status | Rule::Inspect | Rule::Command);
+    let of_operators = |rpc: &Rpc| {
+        matches!(
+            rule_of(*rpc),
+            Rule::Status | Rule::Inspect | Rule::Backup | Rule::Command
+        )
+    };
     for rpc in Rpc::ALL.into_iter().filter(of_operators) {
         for user in ["anna", "nobody"] {
             let code = secured.code(&Shown::ActingFor(user), rpc, "/").await;
@@ -863,6 +875,7 @@ fn the_documented_rights_are_those_of_the_code() {
             Rule::DataServer => "to be this DataServer",
             Rule::Gateway => "to be a gateway",
             Rule::Status => "administer `/`, or to be a server that acts for no user",
+            Rule::Backup => "back up or administer `/`",
             Rule::Inspect | Rule::Command => "administer `/`",
         };
         let name = format!("{rpc:?}");

@@ -22,6 +22,7 @@ fn step(user: &str, change: Change, prunes: bool) -> ApplyStep {
         Change::Grant(grant) => format!("grant {} {}", grants::word(grant.right()), grant.path),
         Change::Revoke(path) => format!("revoke {path}"),
         Change::DeleteKey(id) => format!("delete the key {id}"),
+        Change::GrantBackup(_) => "grant backup /".to_owned(),
         Change::LabelKey(key) => format!("label the key {}", key.id),
         Change::AddKey(key) => format!("add the key {}", key.id),
     };

@@ -47,6 +47,7 @@ pub(crate) enum BackupCommand {
         #[arg(value_name = "LOCATION")]
         place: Option<String>,
     },
+    Follow(super::follow::Follow),
     /// List the backups, the oldest first
     List {
         /// The backup location: a directory or s3://bucket/path [default: backup.to of the cluster]
@@ -73,6 +74,9 @@ pub(crate) enum BackupCommand {
         /// Extract the files as they were in this snapshot
         #[arg(long, value_name = "NAME")]
         snapshot: Option<String>,
+        /// Take the last backup or step up to this time, such as 14:02 or 10m
+        #[arg(long, value_name = "TIME")]
+        at: Option<String>,
         /// Also extract files that have damaged blocks, with zeros in place of those blocks
         #[arg(long)]
         keep_damaged: bool,
@@ -116,12 +120,18 @@ pub(crate) enum BackupCommand {
 }
 
 impl BackupCommand {
+    /// Whether the command runs until it is stopped.
+    pub(crate) fn is_service(&self) -> bool {
+        matches!(self, BackupCommand::Follow(_))
+    }
+
     /// Lowers the CPU priority for a backup with content, so that it does not slow down servers on the same machine.
     /// Threads that start later inherit the priority.
     pub(crate) fn set_priority(&self) {
         if let BackupCommand::Create {
             with_content: true, ..
-        } = self
+        }
+        | BackupCommand::Follow(_) = self
         {
             let _ = rustix::process::nice(10);
         }
@@ -162,7 +172,7 @@ impl From<Rules> for Keep {
     }
 }
 
-fn age(text: &str) -> Result<Duration, String> {
+pub(super) fn age(text: &str) -> Result<Duration, String> {
     check_unambiguous(text)?;
     any_duration(text)
 }

@@ -3,10 +3,11 @@
 //! The crate `minfs_backup` does the work. Here, `arguments` defines the subcommands, `Backups::run` executes them, and
 //! `report` prints the results.
 //!
-//! Most subcommands work without the cluster, because the cluster may be lost. Only `create`, `repair` and the deletion
+//! Most subcommands work without the cluster, because the cluster may be lost. Only `create`, `follow`, `repair` and the deletion
 //! of a metadata-only backup need it.
 
 mod arguments;
+mod follow;
 mod report;
 
 use std::ffi::OsStr;
@@ -94,9 +95,10 @@ impl Backups<'_> {
                 let lines = description(&manifest, &format!("made and read back, in {place}"));
                 Ok(outcome(out, &manifest, &lines, json!({}), &[]))
             }
+            BackupCommand::Follow(follow) => follow.run(&self, out).await,
             BackupCommand::List { place } => {
                 let place = self.only_place(place).await?;
-                report::list(out, &place, place.list().await?);
+                report::list(out, &place).await?;
                 Ok(Exit::Ok)
             }
             BackupCommand::Verify {
@@ -108,6 +110,7 @@ impl Backups<'_> {
                     .await
             }
             BackupCommand::Extract {
+                at,
                 snapshot,
                 keep_damaged,
                 backup,
@@ -120,7 +123,7 @@ impl Backups<'_> {
                     to: local,
                     keeps_damaged: keep_damaged,
                 };
-                self.extract(out, backup, extraction).await
+                self.extract(out, backup, at, extraction).await
             }
             BackupCommand::Repair { backup } => self.repair(out, backup).await,
             BackupCommand::Prune {
@@ -189,9 +192,22 @@ impl Backups<'_> {
             ));
         }
         let progress = Progress::new(out);
-        let report = place
-            .verify_content(&manifest, share.unwrap_or(0.0), &self.job(&progress))
-            .await?;
+        // The last step needs all earlier ones, so verifying it verifies them too.
+        let (manifest, damage) = place.last_step(&manifest, None).await?;
+        let verified = match damage {
+            Some(damage) => Err(damage),
+            None => {
+                place
+                    .verify_content(&manifest, share.unwrap_or(0.0), &self.job(&progress))
+                    .await
+            }
+        };
+        if matches!(verified, Err(minfs_backup::Error::Damaged { .. }))
+            || verified.as_ref().is_ok_and(|it| !it.damage.is_empty())
+        {
+            place.report_damage(&manifest).await;
+        }
+        let report = verified?;
         let rate = progress.finish(report.bytes);
         let verdict = if report.damage.is_empty() {
             "sound"
@@ -219,9 +235,11 @@ impl Backups<'_> {
         &self,
         out: &mut Output,
         backup: String,
+        at: Option<String>,
         extraction: Extraction,
     ) -> Result<Exit, Failure> {
         let (place, name) = self.open(Some(backup)).await?;
+        let place = place.at(at.as_deref(), name.as_deref())?;
         let (manifest, progress) = (choose(out, &place, name).await?, Progress::new(out));
         let (report, names, refused) = place.extract(&manifest, extraction, &self.job(&progress)).await?;
         let (bytes, rate) = (human(report.bytes), progress.finish(report.bytes));
@@ -310,14 +328,7 @@ impl Backups<'_> {
         let Ok(path) = std::fs::canonicalize(place.to_string()) else {
             return Ok(place);
         };
-        let name = format!(
-            "backup-place-{}",
-            minfs_security::tickets::fingerprint(&path.to_string_lossy())
-        );
-        let state = minfs_daemon::private::state_directories()
-            .next()
-            .unwrap_or_else(std::env::temp_dir);
-        place.check_mounted(&state.join(name)).await?;
+        place.check_mounted(&mount_record(&place)).await?;
         if rustix::process::geteuid().is_root() {
             let mut answers = Statuses::default();
             answers.ask(self.client, self.client.addresses()).await;
@@ -342,6 +353,19 @@ impl Backups<'_> {
             ))),
         }
     }
+}
+
+/// Returns the file in which this account remembers the disk of `place`.
+fn mount_record(place: &BackupLocation) -> PathBuf {
+    let path = std::fs::canonicalize(place.to_string()).unwrap_or_default();
+    let name = format!(
+        "backup-place-{}",
+        minfs_security::tickets::fingerprint(&path.to_string_lossy())
+    );
+    minfs_daemon::private::state_directories()
+        .next()
+        .unwrap_or_else(std::env::temp_dir)
+        .join(name)
 }
 
 /// Converts a path, typed as either `minfs ls` or a mount shows it, to the form that the cluster stores.

@@ -3,8 +3,8 @@
 use minfs_backup::{BackupLocation, Damage, Listed, Manifest, NO_CONTENT};
 use serde_json::{Value, json};
 
-use crate::shared::failure::Exit;
-use crate::shared::output::{Output, human, printable};
+use crate::shared::failure::{Exit, Failure};
+use crate::shared::output::{Output, counted, human, printable};
 
 /// Converts a manifest to its `--json` form, which omits the sealed secret.
 fn document(manifest: &Manifest) -> Value {
@@ -99,14 +99,62 @@ pub(super) fn description(manifest: &Manifest, done: &str) -> Vec<String> {
     vec![format!("{name}: {done}"), state, content]
 }
 
-pub(super) fn list(out: &mut Output, place: &BackupLocation, backups: Vec<Listed>) {
-    if out.json() {
-        let backups = backups.iter().map(|backup| match &backup.manifest {
-            Ok(manifest) => document(manifest),
-            Err(error) => json!({"name": backup.name, "problem": error.to_string()}),
-        });
-        return out.document(&json!({"place": place.to_string(), "backups": backups.collect::<Vec<_>>()}));
+pub(super) async fn list(out: &mut Output, place: &BackupLocation) -> Result<(), Failure> {
+    let backups = place.list().await?;
+    let mut documents = Vec::new();
+    let mut of_steps = Vec::new();
+    for Listed { name, manifest } in &backups {
+        let mut described = manifest.as_ref().map_or_else(
+            |error| json!({"name": name, "problem": error.to_string()}),
+            document,
+        );
+        if let Ok(
+            base @ Manifest {
+                followed: Some(_), ..
+            },
+        ) = manifest
+        {
+            let steps = place.steps(base).await?;
+            let last = steps
+                .names
+                .last()
+                .and_then(|name| minfs_backup::time_of(name))
+                .unwrap_or(base.time);
+            of_steps.push(format!(
+                "{name} has {} up to {}",
+                counted(steps.names.len(), "step", "steps"),
+                minfs_daemon::times::in_message(last)
+            ));
+            described["steps"] = json!(steps);
+        }
+        documents.push(described);
     }
+    let mut whole = json!({"place": place.to_string(), "backups": documents});
+    if !of_steps.is_empty()
+        && let Some(status) = place.follower_status().await?
+    {
+        let seconds = status.lag().map(|lag| lag.as_secs() + 1);
+        whole["follower"] = json!({"behind_seconds": seconds, "complete_until": status.complete_until, "problem": status.problem});
+        of_steps.extend(seconds.map(|seconds| format!("the copy is {seconds} s behind")));
+        let stalled = (seconds > Some(60))
+            .then(|| "the follower has stopped, or is slower than the changes: see its log".to_owned());
+        of_steps.extend(
+            status
+                .problem
+                .or(stalled)
+                .map(|problem| format!("PROBLEM: {problem}")),
+        );
+    }
+    if out.json() {
+        out.document(&whole);
+    } else {
+        print_table(out, backups);
+        of_steps.iter().for_each(|line| out.line(printable(line)));
+    }
+    Ok(())
+}
+
+fn print_table(out: &mut Output, backups: Vec<Listed>) {
     let mut lines = vec![["NAME", "FILES", "SIZE", "LOG ENTRY", "CONTENT", "COPIED"].map(str::to_owned)];
     for Listed { name, manifest } in backups {
         let found = match manifest {

@@ -83,6 +83,7 @@ impl Cluster {
                 "nodes": Vec::from_iter(view.meta_servers.iter().map(|node| fields(node, shown))),
                 "data_servers": view.data_servers.map(|all| Vec::from_iter(all.iter().map(data_servers::document))),
                 "encryption_required": view.encryption_required,
+                "followers": view.followers,
                 "notices": Vec::from_iter(notices),
             });
             if let Some(found) = tolerance {
@@ -106,6 +107,9 @@ impl Cluster {
         tolerance
             .iter()
             .for_each(|found| out.line(format!("\n{}", printable(&found.to_string()))));
+        for follower in view.followers.iter().filter(|it| !it.is_stalled) {
+            out.line(printable(&follower.to_string()));
+        }
         notices.for_each(|notice| out.line(notice));
         if let Some(error) = error {
             out.remark(printable(&error.to_string()));

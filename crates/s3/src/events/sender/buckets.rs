@@ -67,7 +67,8 @@ impl Sender<'_> {
     /// Reads the rules of all buckets, both at the cursor and at present. Returns the names of the buckets whose
     /// directory has not been replaced in between.
     pub(super) async fn read_buckets(&mut self) -> Result<HashSet<String>> {
-        let (after, mut same) = (self.after(), HashSet::new());
+        let after = self.after();
+        let mut same = HashSet::new();
         let then = match self
             .client
             .at(Moment::of_change(after.max(1)))

@@ -67,6 +67,9 @@ pub fn person_after<T: ReadTables>(
             .is_some_and(|user| is_own(token, &user.groups));
     }
     if token.issued != 0 {
+        if at > person.last_issued {
+            person.clock_ahead = at.saturating_sub(now);
+        }
         person.last_issued = person.last_issued.max(at).min(now + AHEAD);
     }
     let claims = without_lost(&person, token, at);

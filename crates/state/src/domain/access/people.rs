@@ -249,7 +249,7 @@ pub fn grants_of<T: ReadTables>(tables: &T, user: &User) -> Result<Grants, T::Er
 }
 
 /// Adds the rules whose grants a release up to 0.6.0 has copied to `user`. Those releases stored no claims. So a copy
-/// counts only while every rule that it may have come from still tests the same claims.
+/// counts only as far as every rule that it may have come from still gives it for the same claims.
 fn add_copied(standing: &mut Standing, first: &SignOnRules, user: &User) {
     let Some(former) = first.of_user(&user.name) else {
         return;
@@ -258,23 +258,35 @@ fn add_copied(standing: &mut Standing, first: &SignOnRules, user: &User) {
     let is_same =
         |old: &SignOnRule, new: &SignOnRule| new.user.is_empty() && old.conditions == new.conditions;
     let may_be_hers = |rule: &&SignOnRule| {
-        rule.grants
-            .iter()
-            .any(|grant| user.grants.contains_key(&grant.path))
+        rule.user.is_empty()
+            && rule
+                .grants
+                .iter()
+                .any(|grant| user.grants.contains_key(&grant.path))
     };
     let today = standing.provider().map_or(&[][..], |provider| &provider.rules);
-    let (kept, changed): (Vec<_>, Vec<_>) = former
-        .rules
-        .iter()
-        .filter(may_be_hers)
-        .partition(|old| today.iter().any(|new| is_same(old, new)));
+    let origins = Vec::from_iter(former.rules.iter().filter(may_be_hers));
     let mut copies = user.grants.clone();
-    for grant in changed.iter().flat_map(|rule| &rule.grants) {
-        copies.remove(&grant.path);
+    for old in &origins {
+        for grant in &old.grants {
+            let same = today
+                .iter()
+                .filter(|new| is_same(old, new))
+                .flat_map(|new| &new.grants);
+            match same.filter(|new| new.path == grant.path).map(right_of).max() {
+                None => _ = copies.remove(&grant.path),
+                Some(lower) if lower < right_of(grant) => {
+                    copies
+                        .entry(grant.path.clone())
+                        .and_modify(|copy| *copy = lower.min(*copy));
+                }
+                Some(_) => {}
+            }
+        }
     }
     standing.copies = Some(copies);
     standing.add(|person, _, rule| {
-        kept.iter().any(|old| is_same(old, rule))
+        origins.iter().any(|old| is_same(old, rule))
             && !person
                 .newest
                 .keys()

@@ -20,8 +20,8 @@ use minfs_proto::path::CleanPath;
 
 use super::people;
 use crate::domain::command::{Credential, Limit, Refusal, Subject, Target};
-use crate::domain::formats::WITH_USERS;
-use crate::domain::state::{Entry, HIDDEN, Right, User};
+use crate::domain::formats::{WITH_FOLLOWERS, WITH_USERS};
+use crate::domain::state::{Entry, HIDDEN, Index, Right, User};
 use crate::domain::tables::ReadTables;
 
 /// The cost, in work units, of building a path and comparing it with a few grants. All nodes must count the same work,
@@ -517,6 +517,42 @@ pub fn user<T: ReadTables>(tables: &T, name: &str) -> Result<Option<User>, T::Er
         None if name == ADMIN && tables.counters()?.format < WITH_USERS => Ok(Some(first_user())),
         found => Ok(found),
     }
+}
+
+/// Returns whether the user `name` has the right `backup`.
+///
+/// # Errors
+/// Fails if the tables cannot be read.
+pub fn is_follower<T: ReadTables>(tables: &T, name: &str) -> Result<bool, T::Error> {
+    Ok(tables.counters()?.format >= WITH_FOLLOWERS
+        && !tables
+            .indexed(Index::Follower, &format!("{name}/"), 1)?
+            .is_empty())
+}
+
+/// Checks that `subject` may read all metadata and all blocks for a backup.
+///
+/// # Errors
+/// The outer error means that the tables cannot be read.
+pub fn check_backup<T: ReadTables>(
+    tables: &T,
+    subject: &Subject,
+    now_ms: i64,
+) -> Result<Result<(), Refusal>, T::Error> {
+    let administers =
+        Access::of(tables, subject, now_ms)?.map(|access| access.check_path(Right::Administer, "/"));
+    let (Ok(Err(_)), Subject::User(Credential { user, limits, .. })) = (&administers, subject) else {
+        return Ok(administers.flatten());
+    };
+    let covers_all = limits
+        .iter()
+        .all(|limit| matches!(limit, Limit::ReadOnly | Limit::Until(_)));
+    if covers_all && is_follower(tables, user)? {
+        return Ok(Ok(()));
+    }
+    Ok(Err(Refusal::permission_denied(format!(
+        "{user} has no right to back up /: see `minfs user grant {user} backup /`"
+    ))))
 }
 
 /// Returns whether `path` equals `above` or lies below it. Both paths must be normalized.

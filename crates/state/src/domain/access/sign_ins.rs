@@ -10,7 +10,7 @@ use prost::Message;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::admission::{check, person_after};
-use super::indexes::{next_uid, replace_user};
+use super::indexes::{next_uid, replace_user, users_in};
 use super::people::{named, owner_of};
 use crate::domain::command::{Applied, Outcome, Refusal};
 use crate::domain::state::{Index, Key, RuleSet, User};
@@ -236,16 +236,48 @@ pub(super) fn revoke<T: Tables>(
             Vec::from_iter(owner_of(tables, user)?.or(unrecorded))
         }
     };
-    // Deleting the old user of a renamed person, who has a new one, only tidies up.
-    people.retain(|person| person.name == name || !person.has_user);
     for person in &mut people {
+        delete_keys(tables, person, name)?;
         // The provider's clock may be ahead of the leader's.
-        person.revoked = seconds(now_ms).max(person.last_issued);
+        person.revoked = (seconds(now_ms) + person.clock_ahead).max(person.last_issued);
         person.revocations += 1;
-        person.has_user = false;
+        person.has_user &= person.name != name;
         person.recent.clear();
         person.newest.clear();
         store_person(tables, person)?;
     }
     Ok(!people.is_empty())
+}
+
+/// Deletes the keys that `person` has under her other names, and those that she has recently made as a shared user.
+fn delete_keys<T: Tables>(tables: &mut T, person: &PersonRecord, deleted_user: &str) -> Result<(), T::Error> {
+    let own = users_in(
+        tables,
+        Index::UserOfPerson,
+        &format!("{}/", person.id),
+        usize::MAX,
+    )?;
+    for old in own.iter().filter(|user| user.name != deleted_user) {
+        replace_user(
+            tables,
+            &old.name,
+            Some(old),
+            Some(&User {
+                keys: Vec::new(),
+                ..old.clone()
+            }),
+        )?;
+    }
+    for id in &person.recent {
+        if let Some(sign_in) = tables
+            .sign_in(id)?
+            .filter(|it| it.is_shared && it.user != deleted_user)
+            && let Some(old) = tables.user(&sign_in.user)?
+        {
+            let mut new = old.clone();
+            new.keys.retain(|key| !sign_in.keys.contains(&key.id));
+            replace_user(tables, &old.name, Some(&old), Some(&new))?;
+        }
+    }
+    Ok(())
 }

@@ -9,7 +9,7 @@ use minfs_proto::refusals;
 use minfs_proto::sign_on::{is_lasting_origin, is_origin};
 
 use super::indexes::{holder_of, next_uid, replace_user, users_in};
-use super::rights::{Access, first_user, is_below, user};
+use super::rights::{Access, first_user, is_below, is_follower, user};
 use super::{people, sign_ins};
 use crate::domain::command::{Applied, Outcome, Refusal, UserChange, UserOp};
 use crate::domain::formats::{
@@ -63,18 +63,36 @@ pub(crate) fn change<T: Tables>(
         return Ok(Err(Refusal::already_exists(format!("key already exists: {id}"))));
     }
     let max_keys = max_keys(tables.counters()?.format, &user, change);
-    if let Err(refusal) = edit(&mut user, now_ms, change, max_keys) {
+    let is_about_root =
+        *change == UserChange::Delete || matches!(change, UserChange::Revoke { path } if path.is_root());
+    let ends_backup = is_about_root && is_follower(tables, name)?;
+    if let Err(refusal) = edit(&mut user, now_ms, change, max_keys)
+        && !ends_backup
+    {
         return Ok(Err(refusal));
     }
-    let grants = people::grants_of(tables, &user)?;
+    let grants;
     let at_stake = match change {
         _ if takes_nothing(tables, op)? => Vec::new(),
         UserChange::Grant { path, .. } | UserChange::Revoke { path } => vec![path.as_str()],
-        UserChange::Delete | UserChange::DeleteKey { .. } => grants.keys().map(String::as_str).collect(),
-        UserChange::Add { .. } | UserChange::AddKey { .. } | UserChange::LabelKey { .. } => Vec::new(),
+        UserChange::Delete | UserChange::DeleteKey { .. } => {
+            grants = people::grants_of(tables, &user)?;
+            grants.keys().map(String::as_str).collect()
+        }
+        UserChange::Add { .. }
+        | UserChange::AddKey { .. }
+        | UserChange::GrantBackup
+        | UserChange::LabelKey { .. } => Vec::new(),
     };
     if let Some(leased) = must_wait(tables, &at_stake)? {
         return Ok(Ok(leased));
+    }
+    if ends_backup || *change == UserChange::GrantBackup {
+        tables.set_indexed(
+            Index::Follower,
+            &format!("{name}/"),
+            (!ends_backup).then_some(name),
+        )?;
     }
     if revokes {
         sign_ins::revoke(tables, now_ms, name, Some(&user))?;
@@ -172,6 +190,7 @@ fn check_rights(access: &Access, name: &str, change: &UserChange) -> Result<(), 
         | UserChange::Delete
         | UserChange::AddKey { .. }
         | UserChange::DeleteKey { .. }
+        | UserChange::GrantBackup
         | UserChange::LabelKey { .. } => access.check_path(Right::Administer, "/"),
     }
 }
@@ -215,7 +234,7 @@ fn edit(user: &mut User, now_ms: i64, change: &UserChange, max_keys: usize) -> R
     let name = &user.name;
     let too_many = |most: usize, what: &str| Err(refusals::too_many_of_user(most, what, name).into());
     match change {
-        UserChange::Add { .. } | UserChange::Delete => {}
+        UserChange::Add { .. } | UserChange::Delete | UserChange::GrantBackup => {}
         UserChange::Grant { path, right } => {
             user.grants.insert(path.to_string(), *right);
             if user.grants.len() > MAX_GRANTS {
@@ -281,6 +300,7 @@ fn is_kept(user: &User, change: &UserChange) -> bool {
         UserChange::Add { .. }
         | UserChange::AddKey { .. }
         | UserChange::DeleteKey { .. }
+        | UserChange::GrantBackup
         | UserChange::LabelKey { .. } => administers(user),
     }
 }

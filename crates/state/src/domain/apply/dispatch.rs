@@ -271,6 +271,7 @@ pub(super) fn perform_upkeep_op<T: Tables>(
         UpkeepOp::RecordToken(token) => among_mounts_of_people(tables, now, token.token.as_ref(), |tables| {
             sign_ins::record(tables, now, token)
         }),
+        UpkeepOp::AskMountsToFlush => leases::ask_to_flush(tables, now),
         UpkeepOp::NoteKeyUses { keys } => users::note_uses(tables, now, keys),
         UpkeepOp::ResealKey { user, id, sealed } => users::reseal(tables, user, id, sealed),
         UpkeepOp::TidySessions { ended, through } => sessions::tidy(tables, now, ended, *through),

@@ -75,6 +75,8 @@ pub enum UpkeepOp {
         /// The checksums. Each list lies within one block run.
         checksums: Vec<BlockChecksums>,
     },
+    /// Recalls all write leases softly: a mount that does not answer keeps its leases and its queued changes.
+    AskMountsToFlush,
     /// Replaces the rules of single sign-on.
     SetSignOnRules(SignOnRules),
     /// Records what a token says about its person and, if it was admitted, the sign-in.
@@ -247,6 +249,7 @@ impl UpkeepOp {
             UpkeepOp::SealBlocks { checksums } => size_of_checksums(checksums),
             UpkeepOp::SetReplication { runs, .. } => 20 * runs.len(),
             UpkeepOp::TidySessions { ended, .. } => 10 * ended.len(),
+            UpkeepOp::AskMountsToFlush => 1,
             UpkeepOp::SetSignOnRules(rules) => rules.encoded_len(),
             UpkeepOp::RecordToken(token) => token.encoded_len(),
             UpkeepOp::NoteKeyUses { keys } => keys.iter().map(|(user, id)| user.len() + id.len()).sum(),

@@ -34,6 +34,8 @@ pub enum UserChange {
         /// The right.
         right: Right,
     },
+    /// Lets the user follow the cluster with a backup. A revocation at the root ends that.
+    GrantBackup,
     /// Removes the user's grant at exactly this path.
     Revoke {
         /// The path.
@@ -65,6 +67,7 @@ impl fmt::Debug for UserChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             UserChange::Add { uid, groups } => write!(f, "Add({uid:?}, {groups:?})"),
+            UserChange::GrantBackup => write!(f, "Grant(backup at /)"),
             UserChange::Delete => write!(f, "Delete"),
             UserChange::Grant { path, right } => write!(f, "Grant({right} at {path})"),
             UserChange::Revoke { path } => write!(f, "Revoke({path})"),
@@ -83,7 +86,7 @@ impl UserOp {
             UserChange::AddKey { id, sealed } => id.len() + sealed.len(),
             UserChange::LabelKey { id, label } => id.len() + label.len(),
             UserChange::DeleteKey { id } => id.len(),
-            UserChange::Delete => 0,
+            UserChange::Delete | UserChange::GrantBackup => 0,
         };
         self.user.len() + change
     }

@@ -141,6 +141,12 @@ pub(crate) fn flush_of_user<T: Tables>(
     }))
 }
 
+/// Recalls all write leases softly.
+pub(crate) fn ask_to_flush<T: Tables>(tables: &mut T, now_ms: i64) -> Result<Applied, T::Error> {
+    table::recall_softly(&mut Leases(tables), now_ms, InodeId::ROOT.0)?;
+    Ok(Ok(Outcome::Changed))
+}
+
 /// Recalls the leases of a user who may have lost a right.
 pub(crate) fn recall_of_user<T: Tables>(tables: &mut T, user: &str) -> Result<(), T::Error> {
     for session in tables.sessions()?.iter().filter(|session| session.user == user) {

@@ -83,6 +83,8 @@ pub enum Index {
     ActsAs = 8,
     /// From `TIME/SIGN_IN` to a sign-in that may be unused from that time on.
     SignInExpiry = 9,
+    /// From `USER/` to a user who may follow the cluster with a backup. The entry is the only record of that right.
+    Follower = 10,
 }
 
 /// A stored set of rules of single sign-on.

@@ -40,6 +40,7 @@ use heed::{Database, Env, RoTxn, RwTxn, WithoutTls};
 use minfs_proto::state_hash::{StateHash, record_hash};
 
 use crate::storage::StorageError;
+use crate::storage::journal::Page;
 
 /// The number of recent log entries whose state hash is kept. That covers a few minutes at full load, and takes 2.7 MB.
 pub const HASHES_KEPT: u64 = 1 << 16;
@@ -115,6 +116,12 @@ impl HashTable {
     }
 }
 
+fn note(page: &mut Option<Page>, table: Table, key: &[u8], old_hash: u128) {
+    if let Some(page) = page {
+        page.note(table.number, key, old_hash);
+    }
+}
+
 fn slot(index: u64) -> [u8; 4] {
     ((index % HASHES_KEPT) as u32).to_be_bytes()
 }
@@ -128,6 +135,8 @@ pub(super) struct HashedTxn<'e> {
     deferred: Vec<DeferredRecord>,
     scratch: Vec<u8>,
     undo: UndoLog,
+    /// The changed keys, while the journal runs.
+    pub(super) page: Option<Page>,
     /// Turns hashing off, so that a benchmark can measure what hashing costs.
     #[cfg(test)]
     off: bool,
@@ -199,6 +208,7 @@ impl<'e> HashedTxn<'e> {
             deferred,
             scratch,
             undo: UndoLog::default(),
+            page: None,
             #[cfg(test)]
             off: HASHING_IS_OFF.get(),
         })
@@ -227,6 +237,7 @@ impl<'e> HashedTxn<'e> {
         }
         let hash = record_hash(self.deferred_table.number, record.key, &value, &mut self.scratch);
         self.hash = self.hash.wrapping_sub(record.hash).wrapping_add(hash);
+        note(&mut self.page, self.deferred_table, record.key, record.hash);
         *record = DeferredRecord {
             key: record.key,
             value: Some(value),
@@ -276,8 +287,9 @@ impl<'e> HashedTxn<'e> {
             return Ok(());
         }
         self.undo.remember(table, key, old);
+        let old = old.map(|old| record_hash(table.number, key, old, &mut self.scratch));
+        note(&mut self.page, table, key, old.unwrap_or(0));
         if let Some(old) = old {
-            let old = record_hash(table.number, key, old, &mut self.scratch);
             self.hash = self.hash.wrapping_sub(old);
             table.db.put(&mut self.txn, key, value)?;
         }
@@ -296,6 +308,7 @@ impl<'e> HashedTxn<'e> {
             self.undo.remember(table, key, Some(old));
             let old = record_hash(table.number, key, old, &mut self.scratch);
             self.hash = self.hash.wrapping_sub(old);
+            note(&mut self.page, table, key, old);
             table.db.delete(&mut self.txn, key)?;
         }
         Ok(())
@@ -316,6 +329,7 @@ impl<'e> HashedTxn<'e> {
             let (key, value) = item?;
             let old = record_hash(table.number, key, value, &mut self.scratch);
             self.hash = self.hash.wrapping_sub(old);
+            note(&mut self.page, table, key, old);
             found = true;
         }
         if found {
@@ -329,6 +343,9 @@ impl<'e> HashedTxn<'e> {
         #[cfg(test)]
         if self.off {
             return Ok(());
+        }
+        if let Some(page) = &mut self.page {
+            page.end_entry(index);
         }
         let mut value = [0; 24];
         value[..8].copy_from_slice(&index.to_be_bytes());

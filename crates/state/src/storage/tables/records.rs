@@ -8,19 +8,19 @@ use std::collections::BTreeMap;
 use heed::{Env, WithoutTls};
 use minfs_proto::ids::{BlockId, ServerId};
 use minfs_proto::state_hash::Record;
-use minfs_proto::state_hash::{StateHash, record_hash};
+use minfs_proto::state_hash::{CONTENTS, REMOVED, StateHash, record_hash};
 
 use super::hashed_txn::HashedTxn;
 use super::{COUNTERS, Layout, StateView, decode_counters};
 use crate::domain::state::{Storage, UsedRun};
 use crate::domain::tables::ReadTables;
+use crate::storage::journal::Excerpt;
 use crate::storage::{StorageError, codec};
 
-/// This constant and the next three are table numbers: positions in [`COVERED`](super::COVERED), counted from 1.
+/// This constant and the next two are table numbers: positions in [`COVERED`](super::COVERED), counted from 1.
 const RUNS: u8 = 5;
 const SERVERS: u8 = 8;
 const META: u8 = 15;
-const CONTENTS: u8 = 17;
 
 impl StateView<'static> {
     /// Opens a view that keeps its database open. While the view exists, LMDB cannot reuse freed pages, so the database
@@ -59,6 +59,55 @@ impl StateView<'_> {
         Ok(())
     }
 
+    /// Returns the records that have changed since the beginning of `excerpt`, where the state had the hash `before`.
+    /// Returns `None` if these changes do not lead from that hash to this state.
+    ///
+    /// # Errors
+    /// Fails if LMDB returns an error.
+    pub fn changes<'v>(
+        &'v self,
+        excerpt: &'v Excerpt,
+        before: StateHash,
+    ) -> Result<Option<Changes<'v>>, StorageError> {
+        let tables = BTreeMap::from_iter(self.layout.covered().map(|table| (table.number, table)));
+        let mut changes = Changes::default();
+        let mut reached = before.0;
+        let mut scratch = Vec::new();
+        let mut contents = std::collections::BTreeSet::new();
+        for ((table, key), old) in excerpt.keys(self.progress()?.applied.unwrap_or_default().index) {
+            let value = tables[&table].get(&self.txn, key)?;
+            let difference = value
+                .map_or(0, |value| record_hash(table, key, value, &mut scratch))
+                .wrapping_sub(old);
+            reached = reached.wrapping_add(difference);
+            if difference == 0 {
+                continue;
+            }
+            if table == CONTENTS || table == RUNS && tables[&CONTENTS].get(&self.txn, key)?.is_some() {
+                contents.insert(key);
+            }
+            if table != CONTENTS {
+                changes.hash_change.0 = changes.hash_change.0.wrapping_add(difference);
+                changes.add(table, key, value);
+            }
+        }
+        for key in contents {
+            let is_delivered = self.is_delivered(BlockId(codec::be_u64("content", key)?))?;
+            changes.add(
+                CONTENTS,
+                key,
+                tables[&CONTENTS].get(&self.txn, key)?.filter(|_| !is_delivered),
+            );
+        }
+        Ok((Some(StateHash(reached)) == self.state_hash()?).then_some(changes))
+    }
+
+    fn is_delivered(&self, block: BlockId) -> Result<bool, StorageError> {
+        Ok(self
+            .run(block)?
+            .is_some_and(|used| used.storage() != Storage::Inline))
+    }
+
     /// Finds the inline content of small files that has already been delivered to DataServers.
     ///
     /// # Errors
@@ -70,16 +119,29 @@ impl StateView<'_> {
         }
         for item in self.contents_from(BlockId(0))? {
             let (block, content) = item?;
-            if self
-                .run(block)?
-                .is_some_and(|used| used.storage() != Storage::Inline)
-            {
+            if self.is_delivered(block)? {
                 let hash = record_hash(CONTENTS, &block.0.to_be_bytes(), content, &mut scratch);
                 found.hash = found.hash.wrapping_add(hash);
                 found.checksums.insert(block, crc32c::crc32c(content));
             }
         }
         Ok(found)
+    }
+}
+
+/// The difference between two states. As in a whole backup, delivered inline content counts as absent.
+#[derive(Default)]
+pub struct Changes<'v> {
+    /// The new records, and the keys of the [`REMOVED`] ones.
+    pub records: Vec<Record<'v>>,
+    /// What these changes add to the hash of the state without inline content.
+    pub hash_change: StateHash,
+}
+
+impl<'v> Changes<'v> {
+    fn add(&mut self, table: u8, key: &'v [u8], value: Option<&'v [u8]>) {
+        self.records
+            .push(value.map_or((table | REMOVED, key, &[]), |value| (table, key, value)));
     }
 }
 

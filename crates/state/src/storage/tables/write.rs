@@ -26,6 +26,7 @@ use crate::domain::tables::{ExpiryKey, RequestRecord, Tables};
 use crate::encoding::OLDEST_FORMAT;
 use crate::storage::StorageError;
 use crate::storage::changes::ChangedNames;
+use crate::storage::journal::Page;
 
 /// Records of `meta` that change with every log entry. They are written once per transaction.
 const DEFERRED: [&[u8]; 2] = [COUNTERS, APPLIED];
@@ -196,6 +197,16 @@ impl<'e> StateTxn<'e> {
     fn put_deferred_counters(&mut self) {
         let counters = codec::encode_counters(self.counters);
         self.txn.put_deferred(DEFERRED_COUNTERS, counters);
+    }
+
+    /// The page of the journal on which this transaction notes the keys that it changes.
+    pub(in crate::storage) fn page(&mut self) -> &mut Option<Page> {
+        &mut self.txn.page
+    }
+
+    /// Whether the present log entry has changed a name, or the attributes or the content of an entry.
+    pub(in crate::storage) fn has_changed_names(&self) -> bool {
+        !self.changed.is_empty()
     }
 
     /// Makes all changes visible.

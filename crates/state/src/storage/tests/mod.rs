@@ -42,6 +42,7 @@ mod damage;
 mod directories;
 mod drafts;
 mod golden;
+mod golden_17;
 mod golden_commands;
 mod hashes;
 mod histories;

@@ -454,6 +454,29 @@ fn grants_that_an_earlier_release_has_copied_follow_the_rules() {
 }
 
 #[test]
+fn a_copied_grant_does_not_live_on_in_the_rule_of_another_group() {
+    let mut all = [(vec!["staff"], false, "/x"), (vec!["boss"], false, "/x")];
+    let mut site = Site::new(&all);
+    site.add("corp.1", groups_of("1"), &["/x"]);
+    assert_eq!(site.folders(&users::subject("corp.1")), ["/x"]);
+    all[0].2 = "/y";
+    site.set(&all);
+    assert!(site.folders(&users::subject("corp.1")).is_empty());
+}
+
+#[test]
+fn a_deletion_allows_for_a_provider_whose_clock_is_ahead() {
+    let mut site = with_staff();
+    let token_at = |now| token(1, now + 30, &["staff"], false);
+    site.sign_in(&token_at(site.now), "").unwrap();
+    site.now += 500;
+    site.change("corp.1", UserChange::Delete).unwrap();
+    assert_eq!(site.sign_in(&token_at(site.now - 1), ""), None);
+    site.now += 1;
+    assert!(site.sign_in(&token_at(site.now), "").is_some());
+}
+
+#[test]
 fn the_work_of_a_sign_in_and_of_a_new_key_does_not_grow_with_the_people() {
     let mut site = with_staff();
     let mut work_beside = |people: std::ops::Range<u32>| {

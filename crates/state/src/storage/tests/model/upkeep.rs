@@ -54,6 +54,7 @@ impl Model {
             UpkeepOp::ReviewWrites { .. }
             | UpkeepOp::ExpireEarly { .. }
             | UpkeepOp::ResealKey { .. }
+            | UpkeepOp::AskMountsToFlush
             | UpkeepOp::SetSignOnRules(_)
             | UpkeepOp::RecordToken(_)
             | UpkeepOp::NoteKeyUses { .. }
