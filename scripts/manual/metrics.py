@@ -157,8 +157,8 @@ def _cluster(programs: Path) -> Iterator[Cluster]:
         # This leaves history that can expire.
         cluster.run(f"minfs --timeout {PATIENCE}s touch /file")
         cluster.run(f"minfs --timeout {PATIENCE}s rm /file")
-        cluster.run("minfs user add far")
-        cluster.run("minfs user grant far backup /")
+        (cluster.dir / "vault").mkdir()
+        cluster.start(f"minfs --server {_META_SERVERS} --security-dir security/admin backup follow vault")
         (cluster.dir / "hooks").write_text("targets: {hook: {url: 'http://localhost:1', buckets: ['*']}}", encoding="utf-8")
         cluster.start(f"minfs --server {_META_SERVERS} --security-dir security/s3 s3 --listen localhost:19000 --webhooks hooks")
         (cluster.dir / "mount").mkdir()
