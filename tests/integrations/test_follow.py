@@ -1,4 +1,4 @@
-"""`minfs backup follow`. tests/hardware/second_site.py has the random kills and cuts, and the measurements."""
+"""`minfs backup follow`. tests/hardware/second_site.py has the random kills and cuts."""
 
 import contextlib
 import os
@@ -22,14 +22,14 @@ class Follower(servers.Servers):
 
     options = ("--server", "127.0.0.1:1")
 
-    def __init__(self, case, source, *more, vault=None):
-        self.source, self.more, self.vault = source, more, vault or servers.local_tree({})
+    def __init__(self, case, source, *more, vault=None, every="200ms"):
+        self.source, self.more, self.vault = source, ("--every", every, *more), vault or servers.local_tree({})
         self.monitoring = f"{sites.own_host()}:9190"
         self.start()
         case.addCleanup(self.kill)
 
     def start(self):
-        self.process = servers.start("minfs", *self.source, "backup", "follow", "--every", "200ms", "--monitoring", self.monitoring, *self.more, self.vault)
+        self.process = servers.start("minfs", *self.source, "backup", "follow", "--monitoring", self.monitoring, *self.more, self.vault)
         assert self.process.stdout.readline(), (servers.WORK / "servers.log").read_text()[-2000:]
 
     def kill(self):
@@ -42,7 +42,7 @@ class Follower(servers.Servers):
     def points(self):
         return [name for backup in self.listed()["backups"] for name in [backup["name"], *backup.get("steps", {}).get("names", [])]]
 
-    def catch_up(self):
+    def catch_up(self, seconds=servers.PATIENCE):
         """Returns a time at which the copy had all earlier changes."""
         began = datetime.now(UTC)
 
@@ -51,7 +51,7 @@ class Follower(servers.Servers):
             return reached and datetime.fromisoformat(reached) > began
 
         try:
-            until("the follower has caught up", is_complete)
+            until("the follower has caught up", is_complete, seconds)
         except AssertionError as late:
             raise AssertionError((servers.WORK / "servers.log").read_text()[-2000:]) from late
         return datetime.now(UTC).isoformat()

@@ -102,6 +102,12 @@ class OneServer(unittest.TestCase):
         self.assertEqual(outcomes(), {False})
         self.assertNotIn(b"SSK", self.site.minfs("user", "keys", "ops"))
 
+    def test_a_deletion_ends_everybody_who_is_shown_under_that_name(self):
+        self.site.add_user("ops", "read /shared")
+        clients = [self.s3(**ANNA), self.s3(**ANNA | {"sub": "2", "groups": ["operators"]})]
+        self.site.minfs("user", "delete", "corp.anna")
+        self.assertNotIn(None, [code_of(it.list_objects, Bucket="shared") for it in clients])
+
     def test_a_renamed_person_is_deleted_by_either_name(self):
         for sub, deleted in [("1", "old"), ("2", "new")]:
             old, new = (ANNA | {"sub": sub, "preferred_username": age + sub} for age in ["old", "new"])

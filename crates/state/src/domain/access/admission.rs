@@ -231,7 +231,7 @@ pub(super) fn check<T: ReadTables>(
             format!("the user {name} of the matching rule belongs to one person, and cannot be shared")
         }
         Some(user) if !sign_in.is_shared && !is_hers(&user.groups) => {
-            format!("the user {name} is somebody else: an administrator must delete it first")
+            format!("the user {name} is somebody else: an administrator must delete it first, which ends all keys of that person, also under a new name")
         }
         Some(_) | None => return Ok(Ok(())),
     };

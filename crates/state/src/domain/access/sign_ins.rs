@@ -213,7 +213,7 @@ pub(super) fn keep_for_key<T: Tables>(tables: &mut T, session: &str, id: &str) -
     tables.set_sign_in(session, Some(&sign_in))
 }
 
-/// Revokes the person whose `user` is being deleted or, if there is no such user, the people called `name`. Returns
+/// Revokes the person whose `user` is being deleted, and all other people called `name`. Returns
 /// whether anybody had access.
 pub(super) fn revoke<T: Tables>(
     tables: &mut T,
@@ -233,7 +233,11 @@ pub(super) fn revoke<T: Tables>(
                 name: name.to_owned(),
                 ..PersonRecord::default()
             });
-            Vec::from_iter(owner_of(tables, user)?.or(unrecorded))
+            let mut people = named(tables, name)?;
+            let owner = owner_of(tables, user)?.or(unrecorded);
+            people.retain(|person| !person.recent.is_empty() && Some(person) != owner.as_ref());
+            people.extend(owner);
+            people
         }
     };
     for person in &mut people {
