@@ -1,8 +1,8 @@
 //! Tests the layering of the code.
 //!
-//! The root crate, `minfs-state`, its `domain` module and `minfs-cli` each list their modules in their documentation.
-//! The tests check that these lists are complete, and that every module imports only modules listed above it. They also
-//! check that no crate depends on a crate of a higher layer.
+//! The root crate, `minfs-state`, its `domain` module, `minfs-cli` and `minfs-dataserver` each list their modules in their
+//! documentation. The tests check that these lists are complete, and that every module imports only modules listed above
+//! it. They also check that no crate depends on a crate of a higher layer.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -59,6 +59,7 @@ fn every_module_imports_only_modules_above_it_in_the_list() {
     check_order("crates/state/src/lib.rs", "crate::");
     check_order("crates/state/src/domain/mod.rs", "domain::");
     check_order("crates/cli/src/lib.rs", "crate::");
+    check_order("crates/dataserver/src/lib.rs", "crate::");
 }
 
 #[test]

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use minfs_net::{Backoff, with_jitter};
 use object_store::aws::{AmazonS3Builder, AwsAuthorizer, AwsCredentialProvider};
 pub use object_store::client::HttpResponse as Response;
 use object_store::client::{HttpClient, HttpConnector, HttpRequest, HttpRequestBody, ReqwestConnector};
@@ -23,8 +24,7 @@ use crate::s3::{RETRY, SIGN_AGAIN, connect, with_causes};
 const RETRY_ERRORS: Duration = Duration::from_secs(20);
 
 /// The first and the longest pause between two attempts.
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
-const MAX_PAUSE: Duration = Duration::from_secs(3);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(3));
 
 /// Why a request has failed.
 #[derive(Debug, Clone, Default, thiserror::Error)]
@@ -183,7 +183,7 @@ impl Remote {
 
     async fn send(&self, method: &Method, target: &str, headers: &HeaderMap) -> Result<Response, Failure> {
         let mut first_failure = None;
-        let mut pause = FIRST_PAUSE;
+        let mut backoff = BACKOFF;
         loop {
             let region = self.corrected_region.get().unwrap_or(&self.region);
             let failure = match self.send_once(method, target, headers, region).await {
@@ -200,7 +200,7 @@ impl Remote {
             let patience = if self.has_answered.load(Relaxed) {
                 failure.patience()
             } else {
-                MAX_PAUSE / 4
+                BACKOFF.longest / 4
             };
             if waited >= patience {
                 return Err(failure);
@@ -210,8 +210,7 @@ impl Remote {
             {
                 renewed.replace().await;
             }
-            tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
-            pause = MAX_PAUSE.min(2 * pause);
+            tokio::time::sleep(with_jitter(backoff.pause())).await;
         }
     }
 

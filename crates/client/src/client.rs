@@ -549,7 +549,7 @@ async fn discover(etcd: &[String], tls: &Tls, limit: Duration) -> Result<Vec<Str
             Err(error) => error,
         };
         rounds += 1;
-        let backoff = retry::backoff(rounds, true, rand::random());
+        let backoff = minfs_net::with_jitter(retry::backoff(rounds, true));
         if Instant::now() + backoff >= deadline {
             return Err(error);
         }

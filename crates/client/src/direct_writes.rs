@@ -3,39 +3,32 @@
 //! Clients use this module, and so do DataServers that forward a block. The caller is responsible for the timeouts and
 //! retries of a write.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::io::{self, ErrorKind, IoSlice};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use futures::{FutureExt, Stream, StreamExt};
+use minfs_net::link::{Link, Movement, Watched};
 use minfs_proto::dfs::{WriteBlockMetadata, WriteBlockResponse};
 use minfs_proto::direct_writes::{ANSWER, COMMIT, MAX_MESSAGE, PREFACE, PROGRESS, READY, head, result_of};
 use minfs_proto::old_servers::OldServers;
-use minfs_security::link::{Link, Movement, Watched};
-use minfs_security::{Role, Tls};
+use minfs_security::Tls;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::time::timeout;
 use tonic::Status;
 
-/// The time limit for opening a connection to a DataServer.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// How long an idle connection may still be reused. The server keeps idle connections open for longer than this.
-const IDLE: Duration = Duration::from_secs(30);
+use crate::sockets::{self, Pool};
 
 /// The maximum number of buffers in one vectored write to the socket.
 const PIECES: usize = 4;
 
-/// The connections that wait for their next request, by address.
-type Idle = HashMap<String, Vec<(Watched, Instant)>>;
+type Socket = Watched<minfs_security::Stream>;
 
 /// A pool of connections for direct writes, which send blocks to DataServers without gRPC. Clones share the pool.
 #[derive(Clone, Debug)]
 pub struct DirectWrites {
     tls: Tls,
-    idle: Arc<Mutex<Idle>>,
+    idle: Arc<Pool<Socket, String>>,
     /// The DataServers that recently turned out not to support direct writes.
     old: OldServers,
 }
@@ -45,7 +38,7 @@ pub struct DirectWrites {
 pub struct DirectWrite<'w> {
     writes: &'w DirectWrites,
     addr: &'w str,
-    stream: Watched,
+    stream: Socket,
 }
 
 impl DirectWrites {
@@ -58,20 +51,10 @@ impl DirectWrites {
         }
     }
 
-    fn idle(&self) -> MutexGuard<'_, Idle> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Takes an idle connection to `addr` from the pool, skipping connections that the server has closed.
-    fn waiting(&self, addr: &str) -> Option<Watched> {
-        let mut idle = self.idle();
-        idle.retain(|_, streams| {
-            streams.retain(|(_, since)| since.elapsed() < IDLE);
-            !streams.is_empty()
-        });
-        let streams = idle.get_mut(addr)?;
-        std::iter::from_fn(|| streams.pop())
-            .find_map(|(mut stream, _)| stream.read_u8().now_or_never().is_none().then_some(stream))
+    fn waiting(&self, addr: &str) -> Option<Socket> {
+        std::iter::from_fn(|| self.idle.take(addr))
+            .find_map(|mut stream| stream.read_u8().now_or_never().is_none().then_some(stream))
     }
 
     /// Returns a connection to the DataServer at `addr`, or `None` if that DataServer accepts blocks only through gRPC.
@@ -85,9 +68,10 @@ impl DirectWrites {
         let stream = match self.waiting(addr) {
             Some(stream) => stream,
             None => {
-                let connected = timeout(CONNECT_TIMEOUT, self.tls.connect_to(addr, Role::DataServer)).await;
-                let late = |_| Status::unavailable(format!("no connection within {CONNECT_TIMEOUT:?}"));
-                let mut stream = Link::to(addr).watch(connected.map_err(late)?.map_err(broken)?);
+                let stream = sockets::connect(&self.tls, addr)
+                    .await
+                    .map_err(Status::unavailable)?;
+                let mut stream = Link::to(addr).watch(stream);
                 let greeting = async {
                     stream.write_all(&PREFACE).await?;
                     stream.flush().await?;
@@ -141,9 +125,7 @@ impl DirectWrite<'_> {
                 early = &mut answer => return early.map(|response| WriteBlockResponse { success: false, ..response }),
             }
         };
-        let mut idle = self.writes.idle();
-        let streams = idle.entry(self.addr.to_owned()).or_default();
-        streams.push((self.stream, Instant::now()));
+        self.writes.idle.put(self.addr.to_owned(), self.stream);
         Ok(response)
     }
 }

@@ -92,6 +92,7 @@
 //! - [`files`]: reading and writing the content of files
 //! - `endpoints`: the addresses of the MetaServers, given by the caller or read from etcd
 //! - `servers`: one connection per MetaServer
+//! - `sockets`: the pool of connections to DataServers for transfers without gRPC
 //! - `retry`: which server is tried next, and when to give up
 //! - `gather`: batching concurrent requests into one call
 //! - `hangs`: distinguishing a hanging DataServer from a slow DataServer
@@ -128,6 +129,7 @@ mod retry;
 mod rpc;
 mod servers;
 mod session;
+mod sockets;
 #[doc(hidden)]
 pub mod sse_c;
 mod stand_ins;

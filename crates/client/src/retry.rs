@@ -36,9 +36,10 @@ use std::error::Error as _;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use minfs_net::link::unless_silent;
+use minfs_net::{Backoff, with_jitter};
 use minfs_proto::causes::FailureKind;
 use minfs_proto::{metadata, refusals};
-use minfs_security::link::unless_silent;
 use tokio::time::Instant;
 use tonic::{Code, ConnectError, Status};
 
@@ -188,14 +189,12 @@ impl ServerRotation {
 }
 
 /// Returns the pause before the next attempt. Within one pass (round) through the servers, it is at most 20 ms. Between
-/// passes, the maximum doubles from 50 ms to 400 ms (an election takes about 1 s). `jitter` (0..1) spreads the retries
-/// of concurrent requests.
-pub(super) fn backoff(rounds: u32, new_round: bool, jitter: f64) -> Duration {
-    let longest = match new_round {
-        false => 20,
-        true => 50 << rounds.saturating_sub(1).min(3),
-    };
-    Duration::from_millis(longest).mul_f64(0.5 + jitter / 2.0)
+/// passes, the maximum doubles from 50 ms to 400 ms (an election takes about 1 s).
+pub(super) fn backoff(rounds: u32, new_round: bool) -> Duration {
+    if !new_round {
+        return Duration::from_millis(20);
+    }
+    Backoff::new(Duration::from_millis(50), Duration::from_millis(400)).after(rounds.saturating_sub(1))
 }
 
 /// A function that sends the operation to one server, and stores the response for the caller. It is not generic, so
@@ -296,7 +295,7 @@ async fn until_answered(client: &Client, kind: OperationKind, attempt: Attempt<'
             // Box this future, because it is large and rarely needed.
             Box::pin(client.rediscover(deadline)).await;
         }
-        let backoff = backoff(rotation.rounds, new_round, rand::random());
+        let backoff = with_jitter(backoff(rotation.rounds, new_round));
         let left = deadline.saturating_duration_since(Instant::now());
         // Do not start a write with too little time left: if it were interrupted, its outcome would be
         // unknown.

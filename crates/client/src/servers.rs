@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use minfs_net::link::Link;
 use minfs_proto::address::InvalidAddress;
 use minfs_proto::admin::admin_service_client::AdminServiceClient;
 use minfs_proto::channel;
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
 use minfs_proto::v1::file_system_client::FileSystemClient;
-use minfs_security::link::Link;
 use minfs_security::{Role, Tls};
 use tokio::sync::OnceCell;
 use tokio::time::timeout;

@@ -452,10 +452,10 @@ fn the_leader_is_tried_once_per_round() {
 
 #[test]
 fn the_backoff_grows_to_a_limit() {
-    assert_eq!(backoff(0, false, 1.0), Duration::from_millis(20));
-    assert_eq!(backoff(1, true, 0.0), Duration::from_millis(25));
-    assert_eq!(backoff(2, true, 1.0), Duration::from_millis(100));
-    assert_eq!(backoff(9_000, true, 1.0), Duration::from_millis(400));
+    assert_eq!(backoff(0, false), Duration::from_millis(20));
+    assert_eq!(backoff(1, true), Duration::from_millis(50));
+    assert_eq!(backoff(2, true), Duration::from_millis(100));
+    assert_eq!(backoff(9_000, true), Duration::from_millis(400));
 }
 
 #[test]

@@ -61,10 +61,7 @@ pub enum Probe<T> {
 /// Checks whether a process listens at `address`, and if so awaits the request `question`. Each step may take up to
 /// [`PROBE_TIMEOUT`].
 pub async fn probe<T>(address: &str, question: impl Future<Output = T>) -> Probe<T> {
-    if !matches!(
-        timeout(PROBE_TIMEOUT, minfs_security::dial(address)).await,
-        Ok(Ok(_))
-    ) {
+    if !matches!(timeout(PROBE_TIMEOUT, minfs_net::dial(address)).await, Ok(Ok(_))) {
         return Probe::Off;
     }
     timeout(PROBE_TIMEOUT, question)

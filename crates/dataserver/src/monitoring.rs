@@ -10,17 +10,17 @@ use minfs_daemon::monitoring::Monitored;
 use minfs_security::Tls;
 use tokio::sync::watch;
 
-use super::block_store::BlockStore;
-use super::orders::Orders;
+use crate::block_store::BlockStore;
+use crate::cluster::orders::Orders;
 
 /// The sources of a DataServer's metrics and readiness.
 pub(super) struct Monitor {
     /// Why the last heartbeat failed, or `None` if it was accepted.
     pub problem: watch::Receiver<Option<String>>,
-    pub scrub: watch::Receiver<super::scrubber::ScrubPosition>,
+    pub scrub: watch::Receiver<crate::upkeep::scrubber::ScrubPosition>,
     pub store: BlockStore,
     pub orders: Orders,
-    pub checker: super::checker::Checker,
+    pub checker: crate::upkeep::checker::Checker,
     pub calls: Calls,
     pub tls: Tls,
     pub at_rest: minfs_daemon::at_rest::AtRest,

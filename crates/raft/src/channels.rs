@@ -17,8 +17,9 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 use hyper_util::rt::TokioIo;
+use minfs_net::dial;
 use minfs_proto::address::HostPort;
-use minfs_security::{Expected, Role, Stream, Tls, dial};
+use minfs_security::{Expected, Role, Stream, Tls};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::timeout;
 use tonic::codegen::http::Uri;

@@ -9,6 +9,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+use minfs_net::dial;
+use minfs_net::link::{Link, Watched};
 use minfs_proto::address::InvalidAddress;
 use minfs_proto::channel::endpoint;
 use rustix::net::sockopt;
@@ -19,9 +21,8 @@ use tonic::{Code, Status};
 use tower::Service;
 
 use crate::certificates::PROTOCOL;
-use crate::link::{Link, Watched};
 use crate::tls::refused;
-use crate::{Expected, Mode, Role, Stream, Tls, dial, relay};
+use crate::{Expected, Mode, Role, Stream, Tls, relay};
 
 /// The maximum number of connections in a pool, which is more than a cluster needs. At this limit, the pool drops all
 /// its connections, and opens them again on demand.
@@ -51,6 +52,12 @@ impl Tls {
     /// crate.
     fn connecting<'a>(&'a self, endpoint: &'a Endpoint, role: Role) -> Connecting<'a> {
         Box::pin(endpoint.connect_with_connector(self.connector(role)))
+    }
+
+    /// Calls [`minfs_net::await_dns`] for `address`, or for the relay through which that address is reached.
+    pub async fn await_dns(&self, address: &str, limit: Duration) {
+        let relay = self.relay.before(address);
+        minfs_net::await_dns(relay.as_deref().unwrap_or(address), limit).await;
     }
 
     /// Opens a raw connection to the server with this role at `address` (`host:port`). The stream can carry gRPC or
@@ -100,7 +107,7 @@ impl Tls {
     fn connector(
         &self,
         role: Role,
-    ) -> impl Service<Uri, Response = TokioIo<Watched>, Error = io::Error, Future: Send> + Send + 'static
+    ) -> impl Service<Uri, Response = TokioIo<Watched<Stream>>, Error = io::Error, Future: Send> + Send + 'static
     {
         let tls = self.clone();
         tower::service_fn(move |uri: Uri| {

@@ -17,7 +17,6 @@ pub mod ca_bundle;
 mod certificates;
 mod channel;
 pub mod cipher;
-mod dial;
 mod foreign;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
@@ -25,7 +24,6 @@ mod guesses;
 mod hosts;
 mod https;
 mod identity;
-pub mod link;
 pub mod old_clients;
 mod own_authority;
 mod process;
@@ -45,11 +43,12 @@ mod trust;
 pub use authority::{Authority, IssueError};
 pub use certificates::TlsError;
 pub use channel::{Channels, is_refusal, refuses_http2, with_root_cause};
-pub use dial::dial;
 pub use foreign::client_trusting;
 pub use guesses::Guesses;
 pub use https::Https;
 pub use identity::{Identity, Role};
+#[doc(hidden)]
+pub use minfs_net::dial;
 pub use own_authority::{OwnAuthority, OwnCertificate};
 pub use process::{act_as_process, is_this_process, this_process};
 pub use public_certificate::PublicCertificate;
@@ -59,3 +58,10 @@ pub use settings::{Mode, Settings};
 pub use stream::Stream;
 pub use tls::{Caller, Expected, Tls};
 pub use token::{NotAToken, Token, TokenError, TokenLimit, from_hex, hex};
+
+/// The path under which released programs import [`minfs_net::link`].
+#[doc(hidden)]
+pub mod link {
+    pub use minfs_net::link::{Link, Movement, unless_silent};
+    pub type Watched = minfs_net::link::Watched<crate::Stream>;
+}

@@ -7,17 +7,16 @@ use std::time::{Duration, Instant};
 
 use actix::WeakAddr;
 use minfs_etcd::{EtcdError, Link};
+use minfs_net::{Backoff, with_jitter};
 use tokio::sync::watch;
 
 use super::messages::{EtcdLost, EtcdReached, EtcdTask};
 use super::{Desired, Registrar, RegistrarSettings};
 
-/// The first pause between two rounds over all endpoints.
-const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
-/// The longest pause between attempts. It is short because a few nodes cannot overload etcd, and because clients cannot
-/// discover this node until it is registered.
-const LONGEST_PAUSE: Duration = Duration::from_secs(2);
-/// If a connection to etcd has lasted this long, the pause between attempts to reconnect is reset to `SHORTEST_PAUSE`.
+/// The pauses between two rounds over all endpoints. They stay short because a few nodes cannot overload etcd, and
+/// because clients cannot discover this node until it is registered.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+/// If a connection to etcd has lasted this long, the pause between attempts to reconnect starts over.
 const GOOD_SESSION: Duration = Duration::from_secs(10);
 
 /// Why a session with etcd ended. None of these errors stops the server: the next session begins with a new list and a new
@@ -32,26 +31,6 @@ pub(super) enum SessionError {
     KeyTaken(String),
     #[error("the registrar has stopped")]
     RegistrarStopped,
-}
-
-/// Pauses that double up to a limit. Each is shortened at random by up to half, so that nodes which lost etcd together do
-/// not come back at the same moment.
-#[derive(Debug)]
-pub(super) struct Backoff {
-    next: Duration,
-}
-
-impl Backoff {
-    pub fn new() -> Backoff {
-        Backoff { next: SHORTEST_PAUSE }
-    }
-
-    /// The next pause.
-    pub fn pause(&mut self) -> Duration {
-        let full = self.next;
-        self.next = (full * 2).min(LONGEST_PAUSE);
-        rand::random_range(full / 2..=full)
-    }
 }
 
 /// Runs one of the registrar's tasks.
@@ -110,7 +89,7 @@ impl Supervisor {
         &mut self,
         mut session: impl AsyncFnMut(&Link) -> Result<Infallible, SessionError>,
     ) -> Infallible {
-        let mut backoff = Backoff::new();
+        let mut backoff = BACKOFF;
         let mut attempts = 0;
         loop {
             let begun = Instant::now();
@@ -119,10 +98,11 @@ impl Supervisor {
             self.endpoints.rotate_left(1);
             attempts += 1;
             if begun.elapsed() >= GOOD_SESSION {
-                (backoff, attempts) = (Backoff::new(), 0);
+                backoff = BACKOFF;
+                attempts = 0;
             }
             if attempts % self.endpoints.len() == 0 {
-                tokio::time::sleep(backoff.pause()).await;
+                tokio::time::sleep(with_jitter(backoff.pause())).await;
             }
         }
     }

@@ -271,12 +271,3 @@ fn the_log_says_once_that_etcd_is_unavailable_and_once_that_it_is_back() {
     );
     assert!(!absent.lost(EtcdTask::DataServers));
 }
-
-#[test]
-fn pauses_grow_up_to_a_limit() {
-    let mut backoff = supervisor::Backoff::new();
-    let pauses = Vec::from_iter((0..20).map(|_| backoff.pause()));
-    assert!(pauses[0] >= Duration::from_millis(50) && pauses[0] <= Duration::from_millis(100));
-    assert!(pauses.iter().all(|pause| *pause <= Duration::from_secs(2)));
-    assert!(pauses[10..].iter().all(|pause| *pause >= Duration::from_secs(1)));
-}

@@ -20,6 +20,7 @@ use futures::future::join_all;
 use minfs_client::files::{Files, Statements, TransferOptions};
 use minfs_client::{Client, Options, Source};
 use minfs_daemon::logging::LogThrottle;
+use minfs_net::Backoff;
 use minfs_proto::ids::{BlockId, ServerId};
 use minfs_proto::v1::{Block, BlockChecksums};
 use minfs_security::Tls;
@@ -44,8 +45,8 @@ use crate::raft_node::messages::{LeadershipChanged, Propose};
 /// How often the leader looks for new blocks and copies.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The longest pause before the blocks that could not be sealed are tried again.
-const MAX_PAUSE: Duration = Duration::from_secs(60);
+/// The pauses before the blocks that could not be sealed are tried again.
+const BACKOFF: Backoff = Backoff::new(INTERVAL.saturating_mul(2), Duration::from_secs(60));
 
 /// After each step the sealer pauses for this many times as long as the step took. So it adapts to slow disks, and
 /// leaves most of their time to clients.
@@ -197,7 +198,8 @@ pub async fn seal(
 impl Sealer {
     async fn seal_regularly(&self) {
         let mut backlog = Backlog::default();
-        let (mut pause, mut retry_at) = (INTERVAL, Instant::now());
+        let mut backoff = BACKOFF;
+        let mut retry_at = Instant::now();
         loop {
             sleep(INTERVAL).await;
             let counters = self.state.read(|view| view.counters());
@@ -221,7 +223,7 @@ impl Sealer {
                 std::mem::take(&mut backlog.has_new_dispute) || backlog.attendance != attendance(&reports);
             if has_news {
                 backlog.attendance = attendance(&reports);
-                pause = INTERVAL;
+                backoff = BACKOFF;
                 retry_at = Instant::now();
             }
             if has_news || backlog.walked.is_interrupted || backlog.walked_at != Some(reports.generation) {
@@ -239,9 +241,10 @@ impl Sealer {
                 }
             }
             if retries {
-                pause = if backlog.failed.is_some() {
-                    MAX_PAUSE.min(2 * pause)
+                let pause = if backlog.failed.is_some() {
+                    backoff.pause()
                 } else {
+                    backoff = BACKOFF;
                     INTERVAL
                 };
                 retry_at = Instant::now() + pause;

@@ -1,4 +1,7 @@
 //! Walks a directory tree in the cluster, one listing page at a time.
+//!
+//! Commands that count or change entries use this walk. Commands that print them in order use `walk`, which holds the
+//! output of whole directories in memory.
 
 use minfs_client::{Client, Error, Kind, Node, Pages};
 

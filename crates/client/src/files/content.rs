@@ -4,7 +4,6 @@ use std::fs::{File, Metadata};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use md5::{Digest, Md5};
 use minfs_proto::modes::{ACCESS_ACL, without_acl};
@@ -226,14 +225,4 @@ pub fn attributes_of(metadata: &Metadata) -> AttributeChange {
         ),
         ..AttributeChange::default()
     }
-}
-
-/// Converts Unix milliseconds to a `SystemTime`.
-pub fn time_of(unix_ms: i64) -> SystemTime {
-    let distance = Duration::from_millis(unix_ms.unsigned_abs());
-    let time = match unix_ms < 0 {
-        true => UNIX_EPOCH.checked_sub(distance),
-        false => UNIX_EPOCH.checked_add(distance),
-    };
-    time.unwrap_or(UNIX_EPOCH)
 }

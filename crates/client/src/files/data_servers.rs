@@ -1,38 +1,32 @@
-//! Connections to DataServers, and the time limits of an attempt to read or write one block.
-//!
-//! Invariant: every attempt ends. A DataServer counts as failed if it transfers no data for a while, or if its transfer
-//! rate is lower than that of any realistic network link.
+//! Connections to DataServers, and the record of which DataServers have failed.
 
 use std::collections::HashMap;
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use minfs_net::link::{Link, Movement, unless_silent};
 use minfs_proto::address::InvalidAddress;
-use minfs_proto::blocks::MAX_BLOCK_BYTES;
 use minfs_proto::blocks::blocks_client::BlocksClient;
+use minfs_proto::blocks::{GetChecksumsRequest, MAX_BLOCK_BYTES};
 use minfs_proto::channel;
 use minfs_proto::dfs::data_server_service_client::DataServerServiceClient;
 use minfs_proto::old_servers::OldServers;
 use minfs_proto::v1::Block;
 use minfs_security::Role;
-use minfs_security::link::{Link, Movement, unless_silent};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
+use tonic::Code;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 
-use super::blocks::DirectReads;
+use super::direct_reads::DirectReads;
 use super::nearest::Nearest;
 use super::small_blocks::SmallBlocks;
 use super::window::{TWO_BLOCKS, Window};
 use crate::Client;
 use crate::direct_writes::DirectWrites;
 use crate::hangs::{self, HangDetector};
-use crate::retry::describe;
-
-/// The time limit for opening a connection to a DataServer.
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+use crate::sockets::CONNECT_TIMEOUT;
 
 /// How long a read may be silent before another source is tried, if no other read is receiving data. See
 /// [`DataServers::unless_silent`].
@@ -41,53 +35,11 @@ const SILENT_BESIDE_OTHERS: Duration = Duration::from_secs(6);
 /// HTTP/2 flow control windows in bytes: one block of 4 MiB per stream, four of them per connection.
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
-/// The lowest acceptable average rate for a whole block; a slower DataServer counts as failed. DataServers require the
-/// same rate of their clients.
-const MIN_BYTES_PER_SECOND: u64 = 4 << 10;
 /// The interval between health checks of a failed DataServer. The DataServer is tried last until it passes a check.
 const CHECK_FAILED: Duration = Duration::from_secs(30);
 
-/// Why one DataServer did not deliver a block.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum ReadFailure {
-    /// The DataServer does not have the block.
-    #[error("the DataServer does not have it")]
-    NotFound,
-    /// The DataServer has a damaged block.
-    #[error("{0}")]
-    Corrupt(String),
-    /// The answer does not match a checksum. Either it was damaged on its way, or the replica is wrong.
-    #[error("{0}")]
-    Mismatch(String),
-    /// The answer is a part of a block without its remainder, so it cannot be compared with the writer's checksum.
-    #[error("the DataServer is too old to prove a part of a block")]
-    Unproven,
-    /// The ticket that authorizes the read of the block has expired.
-    #[error("{0}")]
-    Expired(String),
-    /// The DataServer cannot be reached, or stopped sending.
-    #[error("{0}")]
-    Unavailable(String),
-}
-
-impl ReadFailure {
-    pub(super) fn unavailable(error: impl ToString) -> Self {
-        ReadFailure::Unavailable(error.to_string())
-    }
-
-    /// Returns whether the replica is missing or wrong, so that waiting for this DataServer is pointless.
-    pub(super) fn is_loss(&self) -> bool {
-        matches!(
-            self,
-            ReadFailure::NotFound | ReadFailure::Corrupt(_) | ReadFailure::Mismatch(_)
-        )
-    }
-
-    /// Returns whether another attempt at the same DataServer may succeed.
-    pub(super) fn may_pass(&self) -> bool {
-        matches!(self, ReadFailure::Unavailable(_) | ReadFailure::Mismatch(_))
-    }
-}
+/// How long a reader waits while a DataServer checks a replica whose answer has failed.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 struct Connection {
@@ -215,6 +167,24 @@ impl DataServers {
         }
     }
 
+    /// Tells the DataServer at `addr` that its answer for `block` has failed the check. It then quarantines a wrong
+    /// replica, and counts the failure for the operator. Returns whether it has found the replica wrong.
+    pub(super) async fn report_mismatch(&self, addr: &str, block: &Block) -> bool {
+        log::debug!("the answer of {addr} for block {} fails its checksum", block.id);
+        self.mark_failed(addr);
+        let request = GetChecksumsRequest {
+            block_id: block.id,
+            ticket: block.ticket.clone(),
+            expected: block.crc32c,
+            has_failed: true,
+        };
+        let Ok(mut server) = self.blocks(addr) else {
+            return false;
+        };
+        let answer = timeout(REPORT_TIMEOUT, server.get_checksums(request)).await;
+        matches!(answer, Ok(Err(status)) if status.code() == Code::DataLoss)
+    }
+
     /// Returns the replicas of a block in the order to try them: the nearest first, and failed DataServers last.
     /// Equally near replicas keep their order, because the first replica has a freshly written block in its page cache.
     /// This still balances the load, since placement spreads first replicas evenly.
@@ -279,39 +249,5 @@ impl DataServers {
 
     pub(super) fn stalled(&self) -> String {
         format!("no data was transferred for {:?}", self.stall)
-    }
-}
-
-/// Runs an attempt to transfer `length` bytes, and fails it if it is too slow or none of `signs` shows progress for
-/// twice `stall`. The limit is doubled because the receiver may itself wait for `stall` before it gives up on another
-/// replica.
-pub(super) async fn while_moving<T>(
-    stall: Duration,
-    length: u64,
-    signs: &[&Movement],
-    attempt: impl Future<Output = T>,
-) -> Result<T, String> {
-    let (silence, limit) = (stall * 2, time_limit(stall, length));
-    match timeout(limit, unless_silent(silence, signs, attempt)).await {
-        Ok(done) => done.ok_or_else(|| format!("no answer for {silence:?}")),
-        Err(_) => Err(format!("not complete within {limit:?}")),
-    }
-}
-
-/// How long an attempt to transfer `length` bytes may take.
-pub(super) fn time_limit(stall: Duration, length: u64) -> Duration {
-    stall * 2 + Duration::from_secs(length / MIN_BYTES_PER_SECOND)
-}
-
-pub(super) fn wrong_length(block_id: u64, got: &str, length: u64) -> ReadFailure {
-    ReadFailure::Corrupt(format!("block {block_id} has {got}{length} bytes"))
-}
-
-pub(super) fn read_failure(status: &Status) -> ReadFailure {
-    match status.code() {
-        Code::NotFound => ReadFailure::NotFound,
-        Code::DataLoss => ReadFailure::Corrupt(describe(status)),
-        Code::Unauthenticated => ReadFailure::Expired(describe(status)),
-        _ => ReadFailure::Unavailable(describe(status)),
     }
 }

@@ -10,12 +10,11 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use minfs_proto::v1::AttributeChange;
 use rustix::fs::{CWD, Mode, OFlags, openat};
 use rustix::io::Errno;
-
-use super::content::time_of;
 
 /// The flags for opening a directory only to look up names in it. On Linux this needs no permission to list the
 /// directory.
@@ -201,6 +200,16 @@ fn set_owner(file: &File, uid: Option<u32>, gid: Option<u32>) -> io::Result<()> 
     };
     changed
         .map_err(|error| io::Error::new(error.kind(), format!("cannot set the owner {uid}:{gid}: {error}")))
+}
+
+/// Converts Unix milliseconds to a `SystemTime`.
+pub fn time_of(unix_ms: i64) -> SystemTime {
+    let distance = Duration::from_millis(unix_ms.unsigned_abs());
+    let time = match unix_ms < 0 {
+        true => UNIX_EPOCH.checked_sub(distance),
+        false => UNIX_EPOCH.checked_add(distance),
+    };
+    time.unwrap_or(UNIX_EPOCH)
 }
 
 #[cfg(test)]

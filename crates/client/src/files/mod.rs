@@ -15,6 +15,9 @@
 //! - `read`, `write`: implement [`Opened`] and [`Writer`]
 //! - `blocks`: transfers one block, and retries on other replicas
 //! - `data_servers`: keeps one connection per DataServer
+//! - `direct_reads`: reads without gRPC
+//! - `check`: compares each answer with the writer's checksum
+//! - `attempt`: defines the time limits and failures of one attempt
 //! - `nearest`: chooses the replica to read
 //! - `window`: limits the bytes in flight
 //! - `rounds`, `small_blocks`, `requests`: batch the calls of many small files
@@ -26,9 +29,12 @@
 //! - `temporary`: writes a local file that appears only when it is complete
 //! - `error`: defines the errors of a transfer
 
+mod attempt;
 mod blocks;
+mod check;
 mod content;
 mod data_servers;
+mod direct_reads;
 mod error;
 mod hash;
 mod local_path;
@@ -54,11 +60,12 @@ use std::time::Duration;
 use minfs_security::hex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-pub use self::blocks::{Delivery, Statements, Witnesses, disputed};
-pub use self::content::{Content, Source, attributes_of, md5_of, md5_of_local, plain_mode_of, time_of};
+pub use self::blocks::{Delivery, Statements, Witnesses};
+pub use self::check::disputed;
+pub use self::content::{Content, Source, attributes_of, md5_of, md5_of_local, plain_mode_of};
 use self::data_servers::DataServers;
 pub use self::error::TransferError;
-pub use self::local_path::{LocalPath, set_attributes};
+pub use self::local_path::{LocalPath, set_attributes, time_of};
 pub use self::open_writes::writes_given_up;
 pub use self::read::{Arbiter, BlockPlace, Fetched, FileChecksum, Opened, Verified, Verifier};
 use self::requests::Requests;
@@ -120,7 +127,7 @@ pub struct Files {
     /// The size in bytes of the first allocation for content of unknown length.
     part: u64,
     /// The rate limiter that [`Files::with_rate`] sets.
-    pace: Option<Arc<pace::Pace>>,
+    pace: Option<Arc<minfs_net::RateLimit>>,
     /// Whether a download computes the MD5 digest even if the cluster stores none. Cleared by
     /// [`Files::without_digests`].
     returns_digests: bool,

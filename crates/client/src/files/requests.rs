@@ -19,7 +19,7 @@ use crate::client::missing_content;
 use crate::gather::{Gather, Limits};
 use crate::namespace::{Extent, FileToLocate};
 use crate::{Client, Error, Operation, Outcome, Result};
-use minfs_security::link::Movement;
+use minfs_net::link::Movement;
 
 /// The limits of a batch. The servers accept up to 1 MiB, but batches stay well below that, because large requests
 /// delay each other.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{FutureExt, stream};
+use minfs_net::link::Link;
 use minfs_proto::blocks::blocks_client::BlocksClient;
 use minfs_proto::blocks::{
     ByteRange, MAX_BLOCKS, MAX_BYTES, NewBlock, ReadRequest, ReadResult, WriteRequest,
@@ -12,12 +13,11 @@ use minfs_proto::blocks::{
 use minfs_proto::causes::FailureKind;
 use minfs_proto::dfs::WriteBlockResponse;
 use minfs_proto::v1::Block;
-use minfs_security::link::Link;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::blocks::{check, damaged_on_the_way};
-use super::data_servers::{ReadFailure, read_failure, while_moving, wrong_length};
+use super::attempt::{ReadFailure, read_failure, while_moving, wrong_length};
+use super::check::{check, damaged_on_the_way};
 use super::hash::BlockData;
 use crate::gather::{Gather, Limits};
 

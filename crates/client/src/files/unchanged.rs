@@ -9,7 +9,7 @@ use std::io::{self, Read, Seek};
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
-use super::content::time_of;
+use super::local_path::time_of;
 
 /// A file that was changed within this time is read twice. Linux flushes a mapped page after about 30 s, and the next
 /// write to that page then updates the file's times again.

@@ -11,7 +11,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use minfs_security::link::Movement;
+use minfs_net::link::Movement;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 

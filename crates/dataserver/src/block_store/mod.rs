@@ -91,6 +91,8 @@ struct Inner {
     layout: Layout,
     /// The disk space to keep free, in bytes.
     reserve: u64,
+    /// Measures the disk. Tests replace [`space()`], because other programs change the free space of a real disk.
+    measure: fn(&Path, Option<u64>) -> io::Result<Space>,
     /// Blocks smaller than this go into packs. Normally [`PACKED_BELOW`].
     packed_below: u64,
     /// The size of a full pack in bytes.
@@ -155,6 +157,7 @@ impl BlockStore {
                 dir: dir.to_owned(),
                 layout,
                 reserve: space::reserve(total, reserve).max(pack_size.into()),
+                measure: space,
                 packed_below,
                 pack_size,
                 total,
@@ -346,7 +349,7 @@ impl Inner {
     }
 
     fn space(&self) -> io::Result<Space> {
-        space(&self.dir, Some(self.reserve))
+        (self.measure)(&self.dir, Some(self.reserve))
     }
 
     /// Locks a block, so that its file and its index entry can be changed atomically.

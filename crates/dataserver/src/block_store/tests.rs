@@ -446,18 +446,28 @@ fn a_nearly_full_disk_refuses_writes() {
     let error = store.write(BlockId(5), 1).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::StorageFull);
     assert!(error.to_string().contains("nearly full"), "{error}");
-    // A block of unknown size that keeps growing.
-    store.close();
-    let store = open(&dir);
-    let room = store.space().unwrap().free;
-    store.close();
-    let store = open_with(&dir, room.saturating_sub(8 << 20));
-    let mut writer = store.write(BlockId(5), 0);
-    // The write fails after 8 MiB, or later by as much as other programs delete meanwhile.
-    for _ in 0..8192 {
-        writer = writer.and_then(|writer| wait(writer.append(vec![vec![0; 1 << 20].into()])));
+}
+
+#[test]
+fn a_block_of_unknown_size_is_refused_before_it_fills_the_disk() {
+    let dir = TempDir::new().unwrap();
+    let mut store = open(&dir);
+    Arc::get_mut(&mut store.inner).unwrap().measure = |dir, _| {
+        let files = fs::read_dir(dir.join("tmp"))?;
+        let used: u64 = files.map(|file| file.unwrap().metadata().unwrap().len()).sum();
+        let total = 40 << 20;
+        Ok(Space {
+            total,
+            free: total - used,
+        })
+    };
+    let append = |writer: BlockWriter| wait(writer.append(vec![vec![0; 1 << 20].into()]));
+    let mut writer = store.write(BlockId(5), 0).unwrap();
+    // The 17th MiB finds room for 16 more, and the 34th does not.
+    for _ in 0..33 {
+        writer = append(writer).unwrap();
     }
-    assert_eq!(writer.unwrap_err().kind(), io::ErrorKind::StorageFull);
+    assert_eq!(append(writer).unwrap_err().kind(), io::ErrorKind::StorageFull);
     assert_eq!((unfinished(dir.path()), store.counts()), (0, (0, 0)));
 }
 

@@ -20,7 +20,6 @@ use super::direct::Direct;
 use super::disk::drop_cache;
 use super::footer::{Checksums, Footer, MAX_BLOCK};
 use super::packs::SmallBlockData;
-use super::space::space;
 use super::{Inner, on_thread};
 
 /// The free disk space is checked again after this many bytes, because a block can be longer than announced.
@@ -270,7 +269,7 @@ pub(super) fn check_room(store: &Inner, for_shards: bool, needed: u64) -> io::Re
     } else {
         store.reserve
     };
-    let free = space(&store.dir, Some(reserve))?.free;
+    let free = (store.measure)(&store.dir, Some(reserve))?.free;
     match free < needed {
         true => Err(io::Error::new(
             io::ErrorKind::StorageFull,

@@ -2,7 +2,7 @@
 
 use minfs_proto::blocks::CHUNK;
 use minfs_proto::direct_reads::{PREFACE, REFUSED, range_request, request};
-use minfs_security::{Authority, Identity, Settings as Security, Stream, Tls};
+use minfs_security::{Authority, Identity, Mode, Role, Settings as Security, Stream, Tls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;

@@ -2,12 +2,12 @@
 
 use futures::stream;
 use minfs_client::direct_writes::DirectWrites;
+use minfs_net::link::Movement;
 use minfs_proto::dfs::WriteBlockResponse;
 use minfs_proto::direct_writes::{PREFACE, READY, head};
 use minfs_proto::ids::BlockId;
 use minfs_proto::shards::Scheme;
 use minfs_security::Tls;
-use minfs_security::link::Movement;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::Status;

@@ -2,9 +2,10 @@
 
 use futures::FutureExt;
 use minfs_proto::ids::BlockId;
+use minfs_security::Tls;
 
 use super::*;
-use crate::liveness::Liveness;
+use crate::transfers::liveness::Liveness;
 
 #[tokio::test]
 async fn a_disk_that_cannot_write_serves_reads_and_gives_up_deleted_blocks() {

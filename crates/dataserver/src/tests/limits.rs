@@ -8,7 +8,7 @@ use minfs_proto::direct_reads::MAX_TICKET;
 use tonic::transport::{Channel, Endpoint};
 
 use super::*;
-use crate::admission::{MAX_BATCH, MAX_PIECE, MAX_REQUEST};
+use crate::access::admission::{MAX_BATCH, MAX_PIECE, MAX_REQUEST};
 
 fn endpoint(node: &Node) -> Endpoint {
     Endpoint::from_shared(format!("http://{}", node.addr())).unwrap()

@@ -21,6 +21,8 @@ use tonic::Code;
 
 use super::testing::*;
 use super::*;
+use crate::transfers::members::Members;
+use crate::transfers::peers::{OwnAddress, Peers};
 
 /// One DataServer with its own disk.
 struct Node {

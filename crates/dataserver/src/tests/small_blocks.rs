@@ -6,11 +6,13 @@ use minfs_proto::blocks::blocks_client::BlocksClient;
 use minfs_proto::blocks::*;
 use minfs_proto::dfs::data_server_service_server::DataServerServiceServer;
 use minfs_security::Tls;
+use tokio::sync::Semaphore;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Channel, Endpoint};
 
 use super::*;
+use crate::serving::service::Service;
 
 fn client(addr: &str) -> BlocksClient<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{addr}")).unwrap();

@@ -15,11 +15,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use minfs_net::{Backoff, with_jitter};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
-use crate::events::pace::{DeliveryFailure, Pace, with_jitter};
+use crate::events::pace::{DeliveryFailure, Pace};
 
 /// The capacity of the outbox. The sender stops reading changes while this many events wait.
 const MAX_EVENTS: usize = 10_000;
@@ -69,7 +70,7 @@ struct Event {
 
 struct Failures {
     since: Instant,
-    pause: Duration,
+    backoff: Backoff,
     /// The total number of delivered events at the time when this event first failed.
     arrived: u64,
     /// Whether the failure is specific to this event: the receiver has refused it, or has accepted other events in the
@@ -215,7 +216,7 @@ impl Queue {
             Err(trouble) => {
                 let first = Failures {
                     since: now,
-                    pause: RETRIES.0,
+                    backoff: Backoff::new(RETRIES.0, RETRIES.1),
                     // After a timeout, count from the start of the request: all other events may have been delivered
                     // while it hung.
                     arrived: arrived_before
@@ -226,8 +227,8 @@ impl Queue {
                 let failures = event.failures.get_or_insert(first);
                 let others_arrive = self.arrived > failures.arrived;
                 failures.is_refused |= others_arrive || trouble == DeliveryFailure::Refused;
-                event.due.0 = now + with_jitter(failures.pause);
-                failures.pause = (2 * failures.pause).min(if others_arrive { RETRIES.1 } else { RETRIES.2 });
+                failures.backoff.longest = if others_arrive { RETRIES.1 } else { RETRIES.2 };
+                event.due.0 = now + with_jitter(failures.backoff.pause());
             }
         }
         let is_news = event.is_refused() && !was_refused && self.refused < MAX_LOGGED;

@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use minfs_net::{Backoff, with_jitter};
 use tokio::time::Instant;
 
 const MAX_WINDOW: usize = 16;
@@ -24,7 +25,7 @@ const QUICK: Duration = Duration::from_secs(5);
 const CAUTION: Duration = Duration::from_secs(10);
 
 /// The first and the longest pause while the receiver is unavailable. The pause doubles after each failure.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
 /// A number of consecutive refusals, and the pause that follows each refusal from then on. The pause slows the sender
 /// down in case the receiver refuses every event.
@@ -54,13 +55,8 @@ pub(crate) struct Pace {
     pub(crate) patience: Duration,
     /// The window does not grow before this time.
     grows: Instant,
-    pause: Duration,
+    backoff: Backoff,
     refusals: u32,
-}
-
-/// Returns a random duration between half of `time` and `time`, so that the retries of many events are spread out.
-pub(crate) fn with_jitter(time: Duration) -> Duration {
-    time.mul_f64(rand::random_range(0.5..=1.0))
 }
 
 impl Pace {
@@ -70,7 +66,7 @@ impl Pace {
             resumes: now,
             patience: PATIENCE.0,
             grows: now,
-            pause: PAUSES.0,
+            backoff: BACKOFF,
             refusals: 0,
         }
     }
@@ -83,7 +79,8 @@ impl Pace {
     pub(crate) fn note(&mut self, outcome: Result<(), DeliveryFailure>, took: Duration, now: Instant) {
         let pause = match outcome {
             Ok(()) => {
-                (self.pause, self.refusals) = (PAUSES.0, 0);
+                self.backoff = BACKOFF;
+                self.refusals = 0;
                 self.patience = (2 * took).clamp(PATIENCE.0, PATIENCE.1);
                 if took > 2 * QUICK {
                     self.window = (self.window - 1).max(1);
@@ -106,9 +103,10 @@ impl Pace {
             // The requests that were under way together count as one failure.
             Err(DeliveryFailure::Unavailable(None)) if now < self.resumes => return,
             Err(DeliveryFailure::Unavailable(asked)) => {
-                let own = with_jitter(self.pause);
-                self.pause = (2 * self.pause).min(PAUSES.1);
-                asked.map_or(own, |asked| asked.min(MAX_RETRY_AFTER) + with_jitter(PAUSES.0))
+                let own = with_jitter(self.backoff.pause());
+                asked.map_or(own, |asked| {
+                    asked.min(MAX_RETRY_AFTER) + with_jitter(BACKOFF.after(0))
+                })
             }
         };
         (self.window, self.resumes) = (1, self.resumes.max(now + pause));

@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
+use minfs_net::Backoff;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
 use minfs_state::domain::access::rights::Demand;
 use minfs_state::domain::blocks::extents::stored_runs;
@@ -183,7 +184,7 @@ impl Rewrites {
             )
         };
         if !is_worth_rewriting(state, stock, &file, work)? || directory()?.is_err() {
-            attempts.due = now + (RECHECK * (1 << attempts.skipped.min(16))).min(TIMEOUT);
+            attempts.due = now + Backoff::new(RECHECK, TIMEOUT).after(attempts.skipped);
             attempts.skipped = attempts.skipped.saturating_add(1);
             return Ok(None);
         }

@@ -6,7 +6,6 @@
 //!
 //! Invariant: only a checksum or the operator decides between replicas that differ. A majority can be wrong.
 
-use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -14,6 +13,7 @@ use futures::{StreamExt, stream};
 use minfs_client::files::{Files, TransferError, TransferOptions, Verified, Verifier};
 use minfs_client::view::{CheckPages, DataServer, FaultTolerance, FileCheck, FileReport, Verdict};
 use minfs_client::{Client, Error, Moment};
+use minfs_net::RateLimit;
 use minfs_proto::admin::{CheckFilesRequest, DataServerUpkeep, FileProblem};
 use minfs_proto::v1::Target;
 use serde::Serialize;
@@ -63,27 +63,6 @@ struct Problem {
     message: String,
 }
 
-/// Limits the bytes that are read in a second.
-struct Throttle {
-    /// The limit in bytes per second, or 0 for no limit.
-    rate: u64,
-    /// The earliest time at which the bytes read so far are within the rate limit.
-    paid_at: Cell<Instant>,
-}
-
-impl Throttle {
-    async fn pay(&self, bytes: u64) {
-        if self.rate > 0 {
-            // The time that the read itself took counts toward the delay. But `max` keeps a slow phase from building up
-            // credit for a later burst.
-            let cost = Duration::from_secs_f64(bytes as f64 / self.rate as f64);
-            let due = (self.paid_at.get() + cost).max(Instant::now());
-            self.paid_at.set(due);
-            tokio::time::sleep_until(due).await;
-        }
-    }
-}
-
 /// Verifies the content of all files at or below `path`. `checked` supplies their total size for the progress bar.
 /// `rate` is in bytes per second, and 0 means no limit.
 pub(super) async fn read_all(
@@ -107,15 +86,16 @@ pub(super) async fn read_all(
                 .addr,
         );
     }
-    let throttle = Throttle {
-        rate,
-        paid_at: Cell::new(Instant::now()),
-    };
+    let limit = RateLimit::new(rate);
     let progress = Progress::new(out);
     progress.expect(checked.all().bytes);
     let read = async |size: u64, replicas: u64| {
         progress.moved(i64::try_from(size).unwrap_or(i64::MAX));
-        throttle.pay(size.max(MIN_READ_BYTES) * replicas).await;
+        if rate > 0 {
+            // The bytes have been read already, so their whole time slot may lie in the past.
+            let bytes = size.max(MIN_READ_BYTES) * replicas;
+            limit.wait(bytes, limit.time_for(bytes)).await;
+        }
     };
     let mut pages = CheckPages::new(CheckFilesRequest {
         path: path.to_owned(),
@@ -299,21 +279,5 @@ impl ReadSummary {
             out.line(format!("... and {not_described} more files (see --max-problems)"));
         }
         out.line("");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn reads_keep_to_the_rate() {
-        let begun = Instant::now();
-        let throttle = Throttle {
-            rate: 100_000,
-            paid_at: Cell::new(begun),
-        };
-        futures::future::join_all([2_000; 5].map(|bytes| throttle.pay(bytes))).await;
-        assert_eq!(begun.elapsed(), Duration::from_millis(100));
     }
 }

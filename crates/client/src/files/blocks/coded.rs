@@ -11,14 +11,14 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use minfs_net::link::Movement;
 use minfs_proto::ids::BlockId;
 use minfs_proto::shards::{CODED_BELOW, MAX_CODED_BYTES, Scheme};
 use minfs_proto::v1::Block;
-use minfs_security::link::Movement;
 
 use super::codec;
-use super::read::{ROUNDS, StoredRead};
-use crate::files::data_servers::ReadFailure;
+use super::transport::Transfer;
+use crate::files::attempt::{ROUNDS, ReadFailure};
 use crate::files::error::NO_SHARDS;
 use crate::files::hash::BlockData;
 use crate::files::{Files, TransferError};
@@ -50,7 +50,7 @@ impl Stripe {
     }
 
     /// Prepares the read of a shard. The bytes are compared with `crc32c`, the checksum of the whole block, if it is given.
-    fn read(&self, index: usize, wanted: Range<u64>, crc32c: Option<u32>) -> StoredRead {
+    fn read(&self, index: usize, wanted: Range<u64>, crc32c: Option<u32>) -> Transfer {
         let shard = Block {
             crc32c,
             id: self.scheme.shard(BlockId(self.block.id), index).0,
@@ -62,7 +62,9 @@ impl Stripe {
             inode: self.block.inode,
             ..Block::default()
         };
-        StoredRead::new(self.files.clone(), shard, wanted).within_memory()
+        let mut transfer = Transfer::new(self.files.clone(), shard, wanted);
+        transfer.is_within_memory = true;
+        transfer
     }
 
     /// Reads a whole shard. If `has_others` says that other shards could replace it, gives up early when the DataServer
@@ -186,7 +188,7 @@ impl Stripe {
 pub(super) struct CodedRead {
     pub(super) stripe: Stripe,
     /// The index and the read of each data shard that contains undelivered bytes of the range, in order.
-    parts: VecDeque<(usize, StoredRead)>,
+    parts: VecDeque<(usize, Transfer)>,
     /// The indexes of the shards that could not be read. If there are any, the whole block must be decoded.
     pub(super) failed: Vec<usize>,
 }

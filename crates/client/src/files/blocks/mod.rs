@@ -3,25 +3,23 @@
 //! The file reader and the file writer call this layer for each block. Begin with `BlockRead` for reads, and with
 //! `Files::write_block` for writes.
 //!
-//! - `read`: chooses the transport of a read, and retries on other replicas
+//! - `read`: reads a stored block, and retries on other replicas
+//! - `transport`: reads a replica or shard from one DataServer, over the cheapest transport
 //! - `patched`: reads a patched block, which consists of byte ranges (extents) of other blocks
 //! - `coded`: reads an erasure-coded block from its shards
 //! - `rebuild`: recreates a shard or replica for a DataServer
-//! - `check`: compares each answer with the writer's checksum
 //! - `survey`: asks the replicas or shards of a block for their stored checksums
 //! - `codec`: encodes and decodes shards
 //! - `write`: chooses the transport of a write, and waits for a quorum of replicas
 //! - `write_shards`: writes an erasure-coded block
-//! - `direct`: reads without gRPC
 
-mod check;
 mod codec;
 mod coded;
-mod direct;
 mod patched;
 mod read;
 mod rebuild;
 mod survey;
+mod transport;
 mod write;
 mod write_shards;
 
@@ -34,17 +32,14 @@ use futures::stream::{self, BoxStream, StreamExt};
 use minfs_proto::ids::BlockId;
 use minfs_proto::v1::Block;
 
-pub use self::check::disputed;
-pub(super) use self::check::{check, damaged_on_the_way};
 pub(super) use self::codec::{decode, encode_all};
 pub(super) use self::coded::Stripe;
-pub(super) use self::direct::DirectReads;
 use self::patched::PatchedRead;
 pub(super) use self::read::{Piece, StoredRead};
 pub use self::rebuild::Delivery;
 pub use self::survey::{Statements, Witnesses};
 pub(super) use self::write::{NotStored, Payload};
-use super::{Files, TransferError, pace};
+use super::{Files, TransferError};
 
 /// A read in progress of a byte range in a stored or patched block. The methods behave like the methods of
 /// [`StoredRead`].
@@ -65,7 +60,7 @@ impl Files {
     ) -> BoxFuture<'static, Result<(Vec<Bytes>, u32), TransferError>> {
         Box::pin(async move {
             let size = block.size;
-            pace::wait(self.pace.as_deref(), size).await;
+            self.wait_for_rate(size).await;
             let data = StoredRead::new(self, block, 0..size)
                 .within_memory()
                 .rest()
@@ -114,7 +109,7 @@ impl BlockRead {
     /// requested range.
     pub(super) fn block(&self) -> &Block {
         match self {
-            Self::Stored(read) => &read.block,
+            Self::Stored(read) => &read.transfer.block,
             Self::Patched(read) => &read.block,
         }
     }
@@ -128,7 +123,7 @@ impl BlockRead {
 
     pub(super) async fn reserve(&mut self) -> Result<(), TransferError> {
         match self {
-            Self::Stored(read) => read.reserve().await,
+            Self::Stored(read) => read.transfer.reserve().await,
             Self::Patched(read) => read.reserve().await,
         }
     }

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
+use minfs_net::link::Movement;
 use minfs_proto::ids::BlockId;
 use minfs_proto::shards::MAX_CODED_BYTES;
 use minfs_proto::v1::Block;
-use minfs_security::link::Movement;
 
 use super::{StoredRead, Stripe, Witnesses, codec};
 

@@ -14,8 +14,9 @@ use minfs_proto::v1::Block;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::check::damaged_on_the_way;
-use crate::files::data_servers::{DataServers, ReadFailure, read_failure, wrong_length};
+use crate::files::attempt::{ReadFailure, read_failure, wrong_length};
+use crate::files::check::damaged_on_the_way;
+use crate::files::data_servers::DataServers;
 use crate::files::{Files, TransferError};
 
 /// Which replicas or shards must answer for [`Files::agreed_checksum`].

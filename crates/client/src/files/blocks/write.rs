@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use futures::stream::{self, FuturesUnordered, StreamExt};
+use minfs_net::link::{Link, Movement, unless_silent};
 use minfs_proto::address::InvalidAddress;
 use minfs_proto::blocks::{CHUNK, MAX_BLOCK_BYTES, NewBlock, QUORUM};
 use minfs_proto::causes::FailureKind;
@@ -20,13 +21,13 @@ use minfs_proto::dfs::{WriteBlockMetadata, WriteBlockRequest, WriteBlockResponse
 use minfs_proto::refusals;
 use minfs_proto::shards::Scheme;
 use minfs_proto::v1::Block;
-use minfs_security::link::{Link, Movement, unless_silent};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::{Code, Response, Status};
 
 use crate::Error;
-use crate::files::data_servers::{DataServers, time_limit, while_moving};
+use crate::files::attempt::{time_limit, while_moving};
+use crate::files::data_servers::DataServers;
 use crate::files::{Files, TransferError};
 use crate::hangs::{HangDetector, INTERVAL};
 use crate::retry::describe;

@@ -12,12 +12,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use minfs_net::link::{Movement, unless_silent};
 use minfs_proto::causes::FailureKind;
 use minfs_proto::dfs::WriteBlockMetadata;
 use minfs_proto::ids::BlockId;
 use minfs_proto::shards::Scheme;
 use minfs_proto::v1::{Block, Shards};
-use minfs_security::link::{Movement, unless_silent};
 use tonic::{Code, Status};
 
 use super::codec::{self, NewShard};

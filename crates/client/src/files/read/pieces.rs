@@ -41,7 +41,7 @@ use minfs_proto::checksum::combined;
 use super::located::{Located, Page, Placed};
 use crate::files::blocks::{BlockRead, Piece};
 
-use crate::files::{Files, TransferError, pace};
+use crate::files::{Files, TransferError};
 
 type Result<T> = std::result::Result<T, TransferError>;
 
@@ -172,7 +172,7 @@ fn reads(
         let wanted = at - offset..block.size.min(end - offset);
         let next = offset + wanted.end;
         let mut read = BlockRead::new(files.clone(), block, wanted);
-        pace::wait(files.pace.as_deref(), read.left()).await;
+        files.wait_for_rate(read.left()).await;
         let is_only_small = (at, next) == (start, end) && read.left() <= MAX_BLOCK_BYTES as u64;
         let begun = match ahead {
             ReadAhead::Blocks if !is_only_small => {

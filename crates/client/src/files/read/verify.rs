@@ -23,8 +23,8 @@ use super::get::{hash_for, verified};
 use super::located::{Located, Placed, changed};
 use super::unsealed::{Candidates, WrongReplica, others_than};
 use crate::Moment;
+use crate::files::attempt::ReadFailure;
 use crate::files::blocks::{BlockRead, StoredRead, Stripe, decode, encode_all, stored_blocks};
-use crate::files::data_servers::ReadFailure;
 use crate::files::hash::BlockData;
 use crate::files::{Files, TransferError};
 use crate::namespace::{Extent, FileToLocate, by_name};
@@ -545,7 +545,7 @@ impl Verifier {
             .iter()
             .map(async |addr| match self.is_skipped(addr).await {
                 true => Err(ReadFailure::NotFound),
-                false => self.read(block).rest_from(addr).await,
+                false => self.read(block).transfer.rest_from(addr).await,
             });
         let mut replicas = Vec::new();
         for (addr, mut read) in block.locations.iter().zip(join_all(reads).await) {

@@ -12,7 +12,7 @@ use super::destination::Destination;
 use super::draft::Draft;
 use super::upload::SMALL;
 use crate::files::open_writes::settled;
-use crate::files::{Content, Files, Progress, Source, TransferError, joined, pace};
+use crate::files::{Content, Files, Progress, Source, TransferError, joined};
 
 /// The result of a successful upload.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -114,7 +114,7 @@ impl<'p> Draft<'p> {
                 let data;
                 (source, data) = piece.map_err(TransferError::local(&content.name))?;
                 let length = data.len() as u64;
-                pace::wait(self.log.files.pace.as_deref(), length).await;
+                self.log.files.wait_for_rate(length).await;
                 self.write(offset + done, data.into()).await?;
                 if length < wanted {
                     return self.commit().await;
