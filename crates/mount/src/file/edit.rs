@@ -190,7 +190,7 @@ impl OpenFile {
     ) -> Result<u64> {
         let data = source.file.read(fs, range, Some(source)).await?.concat();
         let admitted = self.admit(fs, pid, data.len()).await?;
-        self.file.buffer(fs, admitted, Placement::At(to), &data)?;
+        self.buffer(fs, admitted, Placement::At(to), &data)?;
         Ok(data.len() as u64)
     }
 }

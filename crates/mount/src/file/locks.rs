@@ -260,6 +260,7 @@ impl OpenFile {
 
     pub(crate) async fn set_lock(self: &Arc<Self>, call: &Call, lock: Lock, waits: bool) -> Result<()> {
         let (fs, file) = (&call.fs, &self.file);
+        file.state().pending.note_not_writing(Some(call.pid));
         if lock.mode() == LockMode::Unlock {
             self.check()?;
             return file.unlock(fs, &mut *file.locks.order.lock().await, lock).await;

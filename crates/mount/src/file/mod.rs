@@ -3,8 +3,9 @@
 //! The module `kernel` calls this code for requests on file handles. Begin with `File`, which exists once for each
 //! inode, and `OpenFile`, which exists once for each `open` call.
 //!
-//! - `write` buffers writes and commits them in order, and `sync` waits for those commits. `privileges` clears setuid
-//!   bits after a write, and `quota` refuses a write under a full quota.
+//! - `pending` decides how writes are batched and ordered, `write` commits them, and `sync` waits for those commits.
+//!   `saves` groups commits into versions. `privileges` clears setuid bits after a write, and `quota` refuses a write
+//!   under a full quota.
 //! - `edit` truncates, punches holes, and copies by sharing blocks.
 //! - `read` reads with read-ahead, and finds holes. `prefetch` fetches ahead for many files. `known` caches recently
 //!   written bytes.
@@ -20,6 +21,7 @@ mod held_locks;
 mod known;
 mod locks;
 mod pages;
+mod pending;
 mod prefetch;
 mod privileges;
 mod quota;
@@ -45,13 +47,16 @@ use self::known::KnownRanges;
 pub(crate) use self::locks::END;
 use self::locks::Locks;
 use self::pages::{KernelView, Pages};
+use self::pending::Pending;
+pub(crate) use self::pending::Placement;
 pub(crate) use self::prefetch::{Prefetcher, SMALL};
 pub(crate) use self::quota::Unlimited;
 use self::read::{ReadAhead, View};
+use self::saves::Saves;
 pub(crate) use self::show::RefreshReason;
-use self::write::Pending;
-pub(crate) use self::write::{Admitted, MAX_BUFFERED, Placement};
-use crate::attributes::{attr_of, now};
+use self::write::Done;
+pub(crate) use self::write::{Admitted, MAX_BUFFERED};
+use crate::attributes::{attr_of, local_time, now};
 use crate::errno::Result;
 use crate::fs::{Fs, locked};
 use crate::inodes::{Address, InodeKind};
@@ -97,7 +102,10 @@ struct State {
     shown_at: Instant,
     /// Whether the file was created with `O_TMPFILE` and is not linked yet. No other client can change such a file.
     is_unnamed: bool,
-    pending: Pending,
+    pending: Pending<Session>,
+    /// The newest commit of `pending`, until it has finished.
+    last_commit: Option<Done>,
+    saves: Saves,
     /// Whether the file was opened with `O_RDWR`, in which case a memory mapping may have dirtied its pages.
     may_be_mapped: bool,
     /// The session that pinned the file to keep it alive after deletion.
@@ -138,7 +146,7 @@ impl OpenFile {
         let mut state = file.state();
         state.may_be_mapped |= has(flags, OFlags::RDWR);
         if has(flags, OFlags::RWMODE) {
-            state.pending.saves.note_opened(is_created);
+            state.saves.note_opened(is_created);
         }
         drop(state);
         let opened = fs.losses().now();
@@ -189,9 +197,10 @@ impl OpenFile {
     }
 
     pub(crate) fn check(&self) -> Result<()> {
-        (!self.is_lost.load(Ordering::Relaxed))
-            .then_some(())
-            .ok_or(Errno::EIO)
+        if self.is_lost.load(Ordering::Relaxed) {
+            return Err(Errno::EIO);
+        }
+        Ok(())
     }
 }
 
@@ -219,7 +228,14 @@ impl State {
 
     /// Returns the last known attributes, including the effect of buffered writes.
     fn attr(&self, number: u64) -> FileAttr {
-        self.pending.shown_in(attr_of(number, &self.node))
+        let mut attr = attr_of(number, &self.node);
+        if let Some(time) = self.pending.mtime() {
+            attr.mtime = local_time(time);
+            attr.ctime = attr.mtime;
+            attr.size = self.pending.size_after(attr.size);
+            attr.blocks = (attr.blocks + self.pending.bytes().div_ceil(512)).min(attr.size.div_ceil(512));
+        }
+        attr
     }
 }
 
@@ -354,7 +370,9 @@ impl Fs {
             kernel: KernelView::new(pages.map_or(Pages::None, |_| Pages::Current), size),
             shown_at: Instant::now(),
             is_unnamed: false,
-            pending: Pending::default(),
+            pending: Pending::new(),
+            last_commit: None,
+            saves: Saves::default(),
             may_be_mapped: false,
             pinned: None,
             has_locked: None,
@@ -435,6 +453,7 @@ impl Fs {
     /// Handles the `close` of one descriptor by the thread `pid`. Releases the `fcntl` locks of `owner`, and commits or
     /// queues buffered writes.
     pub(crate) async fn close(self: &Arc<Self>, open: &OpenFile, pid: u32, owner: u64) -> Result<()> {
+        open.file.state().pending.note_not_writing(Some(pid));
         open.file.unlock_all(self, |key, _| key == (owner, false)).await;
         if !open.may_have_written(pid) {
             return open.check();

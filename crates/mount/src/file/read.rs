@@ -153,8 +153,6 @@ impl ReadAhead {
 
 /// The next step of a read.
 enum ReadStep {
-    /// Wait for the second part of an append that the kernel has split.
-    Wait,
     Flush,
     Locate,
     /// Read this range, which is clipped to the file's size. The other fields are the committed blocks, if they are
@@ -227,12 +225,8 @@ impl File {
     fn plan(&self, wanted: &Range<u64>) -> ReadStep {
         let state = self.state();
         let range = wanted.start..wanted.end.min(state.pending.size_after(state.node.size));
-        let Some(buffered) = state.pending.bytes_in(&range, state.node.size) else {
-            return if state.pending.is_within_append() {
-                ReadStep::Wait
-            } else {
-                ReadStep::Flush
-            };
+        let Some(buffered) = state.pending.overlay(&range, state.node.size) else {
+            return ReadStep::Flush;
         };
         let buffered = [state.known.bytes_in(&range), buffered].concat();
         let mut covered = Ranges::default();
@@ -301,7 +295,6 @@ impl File {
         let mut may_be_prefetched = by.is_some_and(|open| !open.has_written());
         loop {
             match self.plan(&wanted) {
-                ReadStep::Wait => tokio::time::sleep(Duration::from_millis(1)).await,
                 ReadStep::Flush => self.flush(fs).await,
                 ReadStep::Locate if std::mem::take(&mut may_be_prefetched) => {
                     self.take_prefetched(fs).await?

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use minfs_client::files::Patch;
 
+use super::pending::bytes_of;
 use super::prefetch::SMALL;
-use super::write::bytes_of;
 
 /// A program that keeps its document open pauses at least this long between two saves.
 const BETWEEN_SAVES: Duration = Duration::from_secs(1);
@@ -32,9 +32,9 @@ impl Saves {
         self.saved_to = is_created.then_some(0);
     }
 
-    pub(super) fn note_synced(&mut self) {
+    pub(super) fn note_synced(&mut self, now: Instant) {
         self.is_synced = true;
-        self.written = self.written.map(|_| Instant::now());
+        self.written = self.written.map(|_| now);
     }
 
     /// Lets the next commit succeed whatever size the file has.
@@ -43,15 +43,15 @@ impl Saves {
     }
 
     /// Notes `patch` as the next part of a person's document, which has `size` bytes. Call it before [`Self::mark`].
-    pub(super) fn follow_document(&mut self, patch: &mut Patch, size: u64) {
-        self.amends &= !self.begins_save(patch, size);
+    pub(super) fn follow_document(&mut self, patch: &mut Patch, size: u64, now: Instant) {
+        self.amends &= !self.begins_save(patch, size, now);
         if patch.write.truncate == Some(0) {
             self.written = None;
             self.saved_to = Some(patch.write.extend_to);
             return;
         }
         if !patch.content.is_empty() || self.written.is_some() {
-            self.written = Some(Instant::now());
+            self.written = Some(now);
         }
         // The rest of a save can arrive minutes later, after an outage. It must not mix with a colleague's newer save.
         patch.write.expected_size = self.saved_to.filter(|end| start_of(patch) == Some(*end));
@@ -70,12 +70,12 @@ impl Saves {
 
     /// Returns whether `patch` begins another save of a file that has stayed open. A pause alone does not show that,
     /// because a slow save has pauses, too, after which it appends or fills in a header. The file has `size` bytes.
-    fn begins_save(&self, patch: &Patch, size: u64) -> bool {
+    fn begins_save(&self, patch: &Patch, size: u64, now: Instant) -> bool {
         let start = start_of(patch);
         let starts_over =
             start == Some(0) && bytes_of(patch) > SMALL.min(size / 2) || patch.write.truncate == Some(0);
         let edits_synced = self.is_synced && start.is_some_and(|start| start < size);
-        (starts_over || edits_synced) && self.written.is_some_and(|at| at.elapsed() >= BETWEEN_SAVES)
+        (starts_over || edits_synced) && self.written.is_some_and(|at| now >= at + BETWEEN_SAVES)
     }
 }
 

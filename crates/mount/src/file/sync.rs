@@ -4,6 +4,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use fuser::Errno;
 use futures::FutureExt;
@@ -28,8 +29,10 @@ impl OpenFile {
     }
 
     pub(crate) async fn sync(&self, fs: &Arc<Fs>, uid: Uid) -> Result<()> {
+        // The kernel holds the inode's lock during this call, and during a write that it splits.
+        self.file.state().pending.note_not_writing(None);
         self.file.flush(fs).await;
-        self.file.state().pending.saves.note_synced();
+        self.file.state().saves.note_synced(Instant::now());
         let drained = fs.leases.drained().await;
         let (own, any) = {
             let mut losses = fs.losses();
@@ -40,7 +43,10 @@ impl OpenFile {
             (own, any)
         };
         self.fail_with(own)?;
-        (!any).then_some(()).ok_or(Errno::EIO).and(drained)
+        if any {
+            return Err(Errno::EIO);
+        }
+        drained
     }
 }
 

@@ -43,24 +43,30 @@ impl Write<'_> {
             && length < LARGEST_PAGE
             && !self.offset.is_multiple_of(PAGE)
             && (self.offset + length).is_multiple_of(PAGE);
-        match self.has(OFlags::APPEND) {
-            false => Placement::At(self.offset),
-            true if may_be_cut => Placement::EndWithMore,
-            true => Placement::End,
+        if !self.has(OFlags::APPEND) {
+            Placement::At(self.offset)
+        } else if may_be_cut {
+            Placement::EndWithMore
+        } else {
+            Placement::End
         }
     }
 }
 
 impl Requests {
     pub(super) fn write_bytes(&self, req: &Request, write: Write<'_>, reply: ReplyWrite) {
-        let (began, length, is_direct) = (Instant::now(), write.data.len(), write.is_direct);
-        let (placement, range) = (write.placement(), write.offset..write.offset + length as u64);
+        let began = Instant::now();
+        let length = write.data.len();
+        let is_direct = write.is_direct;
+        let placement = write.placement();
+        let range = write.offset..write.offset + length as u64;
         // Only direct writes need a sync here. After a synchronous write through the page cache, the kernel sends its
         // own `fsync`.
         let syncs = is_direct && write.has(OFlags::SYNC | OFlags::DIRECT);
-        let clears_setuid = match is_direct {
-            true => write.how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
-            false => !write.how.contains(WriteFlags::FUSE_WRITE_CACHE) && uid_of(req) != Some(0),
+        let clears_setuid = if is_direct {
+            write.how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID)
+        } else {
+            !write.how.contains(WriteFlags::FUSE_WRITE_CACHE) && uid_of(req) != Some(0)
         };
         let by = move |mut admitted: Admitted| {
             admitted.clears_setuid = clears_setuid;
@@ -84,7 +90,7 @@ impl Requests {
             .as_ref()
             .map(|_| open.admit(&self.fs, req.pid(), length).now_or_never());
         let buffered = admitted.flatten().map(|admitted| {
-            open.file.buffer(&self.fs, by(admitted?), placement, write.data)?;
+            open.buffer(&self.fs, by(admitted?), placement, write.data)?;
             Ok::<_, fuser::Errno>(open.file.meets_pages(&range, placement, is_direct))
         });
         if buffered == Some(Ok(None)) && !syncs {
@@ -105,8 +111,7 @@ impl Requests {
                     if is_privileged {
                         open.file.drop_privileges(&fs, pid, clears_setuid).await?;
                     }
-                    open.file
-                        .buffer(&fs, by(open.admit(&fs, pid, length).await?), placement, &data)?;
+                    open.buffer(&fs, by(open.admit(&fs, pid, length).await?), placement, &data)?;
                     open.file.meets_pages(&range, placement, is_direct)
                 }
             };
