@@ -22,10 +22,11 @@ from os import O_APPEND, O_CREAT, O_DSYNC, O_RDONLY, O_RDWR, O_TRUNC, O_WRONLY, 
 from pathlib import Path
 
 from harness import BUSY, EVENTUALLY, KIB, Mount, check, ended, local, main, opened, python, refused, remote, sync, together, until
-from harness import write_durably
+from harness import long_check, write_durably
 
 SEED, ROUNDS = int(os.environ.get("MINFS_MOUNT_SEED", "1")), int(os.environ.get("MINFS_MOUNT_ROUNDS", "3"))
 SECONDS = float(os.environ.get("MINFS_MOUNT_SECONDS", "1.5"))
+IS_LONG = "MINFS_MOUNT_ROUNDS" in os.environ
 MODES = {"r": O_RDONLY, "w": O_WRONLY, "rw": O_RDWR, "a": O_WRONLY | O_APPEND, "ra": O_RDWR | O_APPEND}
 
 Descriptor = collections.namedtuple("Descriptor", "label door flags real model")
@@ -228,6 +229,7 @@ def beside_appends_and_overwrites_each_byte_read_was_written(a, b):
     return f"{read_beside(writers[:1], paths)}, then {read_beside(writers, paths)}"
 
 
+@long_check("mount-coherence", runs=IS_LONG)
 def beside_truncations_each_byte_read_was_written(a, b):
     """It needs a machine that runs a woken thread within 20 ms. So it is not among the checks that run beside others."""
 
@@ -314,6 +316,24 @@ def sendfile_mappings_and_positions_follow_by_themselves(a, b):
 
 
 @check
+def a_write_that_nobody_syncs_is_seen_within_a_second(a, b):
+    with opened(a / "f") as writer, opened(b / "f", O_RDONLY) as reader:
+        os.write(writer, b"new")
+        until("the other mount has it", lambda: os.pread(reader, 9, 0) == b"new", seconds=1 + BUSY)
+
+
+@check
+def an_unlock_alone_publishes_what_was_written_under_the_lock(a, b):
+    with opened(a / "f") as writer, opened(b / "f", O_RDONLY) as reader:
+        for lock in (fcntl.flock, fcntl.lockf):
+            content = lock.__name__.encode()
+            lock(writer, fcntl.LOCK_EX)
+            os.pwrite(writer, content, 0)
+            lock(writer, fcntl.LOCK_UN)
+            assert os.pread(reader, 9, 0) == content
+
+
+@check
 def appends_do_not_tear(a, b):
     def append(path, mark, access, is_late, flags, buffers):
         with opened(path, access | flags | O_APPEND * (not is_late)) as file:
@@ -331,6 +351,29 @@ def appends_do_not_tear(a, b):
         if sorted((a / str(n)).read_bytes().splitlines()) != [b"", *[b"a" * 4999] * count, *[b"b" * 4999] * count]:
             torn.append("access {}, F_SETFL {}, flags {:#o}, {} buffers".format(*way))
     assert not torn, torn
+
+
+@check
+def a_sync_of_the_mount_tears_no_append(a, b):
+    def append():
+        try:
+            # The kernel splits the appends of such a descriptor at a page boundary.
+            with opened(a / "f") as file:
+                fcntl.fcntl(file, fcntl.F_SETFL, O_APPEND)
+                for _ in range(1000):
+                    os.write(file, b"x" * 5000)
+        finally:
+            done.set()
+
+    def look():
+        with opened(a, O_RDONLY) as directory:
+            while not done.is_set():
+                os.fsync(directory)
+                assert (b / "f").stat().st_size % 5000 == 0
+
+    done = threading.Event()
+    write_durably(a / "f", b"")
+    together(append, look, look, look)
 
 
 @check
@@ -364,6 +407,7 @@ while time.monotonic() < end:
 """
 
 
+@long_check("mount-coherence", runs=IS_LONG)
 def beside_truncations_a_mapping_of_bytes_that_stay_gets_no_sigbus(a, b):
     """It needs such a machine, too."""
     dice = random.Random(SEED)
@@ -401,7 +445,4 @@ def a_time_that_is_set_stays_around_writes_through_a_mapping(a, b):
         assert [(top / order).stat().st_mtime_ns for top in (a, b)] == [7, 7], order
 
 
-if "MINFS_MOUNT_ROUNDS" in os.environ:
-    check(beside_truncations_a_mapping_of_bytes_that_stay_gets_no_sigbus)
-    check(beside_truncations_each_byte_read_was_written)
 main()

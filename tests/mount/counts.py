@@ -1,7 +1,7 @@
 """What everyday work costs in entries of the Raft log, and in requests of the kernel. A round of Raft costs the same whatever it carries.
 
-A slow machine puts fewer changes into a batch and fewer commits into a turn. So each limit has to be met once in some tries, and
-those for batches are higher for a build without optimization.
+Each piece of work runs once. A slow machine needs more entries, because a mount sends a batch after LINGER even if the batch is not
+full. So every build has a limit for the entries that this timer does not explain. An optimized build also has a limit for all entries.
 """
 
 import json
@@ -9,12 +9,15 @@ import os
 import socket
 import sqlite3
 import sys
+import time
 import urllib.request
 
 import programs
 from harness import PROGRAM, Mount, ask, check, differences, ended, local, main, minfs, opened, python, remote, run, sync
+from harness import long_check, session_of, until
 
-TRIES = 4
+# In seconds, as in crates/client/src/session/sender.rs.
+LINGER = 0.08
 FILES = 400
 IS_OPTIMIZED = "/debug/" not in PROGRAM
 
@@ -29,27 +32,25 @@ for _ in range(int(sys.argv[2])):
 """
 
 
-def at_most(limit, count, prepare, a, b):
-    """`prepare` gets a new directory in both mounts, and returns work with `count` steps. It must meet the limit below a quota, too."""
+def at_most(count, prepare, a, b, *, total, untimed):
+    """`prepare` gets a new directory in both mounts, and returns work with `count` steps. The limits are entries for each step."""
     found = {}
-    for kind in ("plain", "quota"):
-        for name in (f"{kind}-{n}" for n in range(TRIES)):
-            minfs("mkdir", remote(a / name))
-            if kind == "quota":
-                minfs("quota", remote(a / name), "--bytes", "10G", "--files", 1_000_000)
-            work = prepare(a / name, b / name)
-            before = ask("log-index")
-            work()
-            sync(a / name)
-            found[kind] = round((ask("log-index") - before) / count, 3)
-            if found[kind] <= limit:
-                break
-    assert max(found.values()) <= limit, found
+    for name in ("plain", "quota"):
+        minfs("mkdir", remote(a / name))
+        if name == "quota":
+            minfs("quota", remote(a / name), "--bytes", "10G", "--files", 1_000_000)
+        work = prepare(a / name, b / name)
+        before = ask("log-index")
+        began = time.monotonic()
+        work()
+        sync(a / name)
+        timed = (time.monotonic() - began) / LINGER
+        entries = ask("log-index") - before
+        found[name] = {"total": round(entries / count, 3), "untimed": round((entries - timed) / count, 3)}
+        assert found[name]["untimed"] <= untimed, found
+        if IS_OPTIMIZED:
+            assert found[name]["total"] <= total, found
     return json.dumps(found)
-
-
-def for_batches(limit):
-    return limit if IS_OPTIMIZED else 2.5 * limit
 
 
 def source_tree():
@@ -62,8 +63,8 @@ def source_tree():
 def tar(a, b):
     source = source_tree()
     run("tar", "-C", source, "-cf", source / "tar", "tree")
-    counts = at_most(for_batches(0.1), FILES, lambda here, _: lambda: run("tar", "-C", here, "-xf", source / "tar"), a, b)
-    assert differences(source / "tree", b / "quota-0/tree") == []
+    counts = at_most(FILES, lambda here, _: lambda: run("tar", "-C", here, "-xf", source / "tar"), a, b, total=0.1, untimed=0.12)
+    assert differences(source / "tree", b / "quota/tree") == []
     return counts
 
 
@@ -72,8 +73,7 @@ def git_clone(a, b):
     source = source_tree() / "tree"
     for arguments in (["init", "-q"], ["add", "."], ["commit", "-qm", "all"], ["gc", "-q"]):
         programs.git(source, *arguments)
-    # A mount sends a batch after 80 ms even if it is not full. The limit leaves room for a CPU of 2 GHz, which needs 0.13.
-    return at_most(for_batches(0.15), FILES, lambda here, _: lambda: programs.git(here, "clone", "-q", f"file://{source}"), a, b)
+    return at_most(FILES, lambda here, _: lambda: programs.git(here, "clone", "-q", f"file://{source}"), a, b, total=0.15, untimed=0.15)
 
 
 @check
@@ -88,7 +88,7 @@ def rewriting_a_small_file(a, b):
 
         return work
 
-    return at_most(0.2, FILES, prepare, a, b)
+    return at_most(FILES, prepare, a, b, total=0.2, untimed=0.1)
 
 
 def database(path, journal="delete"):
@@ -112,12 +112,13 @@ def sqlite_from_two_mounts_loses_no_row(a, b):
     commit([a / "db", b / "db"], 25)
 
 
+@long_check("mount-counts", runs="--turns" in sys.argv)
 def sqlite_from_two_mounts(a, b):
     def prepare(here, there):
         database(here / "db")
         return lambda: commit([here / "db", there / "db"], 75)
 
-    return at_most(5, 150, prepare, a, b)
+    return at_most(150, prepare, a, b, total=5, untimed=5)
 
 
 @check
@@ -131,7 +132,7 @@ def sqlite_while_another_mount_has_the_file_open(a, b):
 
         return work
 
-    return at_most(4, 200, prepare, a, b)
+    return at_most(200, prepare, a, b, total=4, untimed=3.5)
 
 
 @check
@@ -140,25 +141,27 @@ def three_sqlite_writers_in_wal_mode(a, b):
         database(here / "db", "wal")
         return lambda: commit([here / "db"] * 3, 40, "normal")
 
-    return at_most(4, 120, prepare, a, b)
+    return at_most(120, prepare, a, b, total=4, untimed=3.5)
 
 
 @check
 def a_cold_listing(a, b):
     programs.source_tree(a / "tree", FILES)
-    listed, found = run("ls", "-lR", "--time-style=full-iso", ".", cwd=a / "tree"), []
-    while len(found) < TRIES and min(found, default=9) > 1.4:
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            port = free.getsockname()[1]
-        with Mount("--monitoring-port", port, remote(a)) as cold:
-            assert run("ls", "-lR", "--time-style=full-iso", ".", cwd=cold.path / "tree") == listed
-            opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-            lines = opener.open(f"http://127.0.0.1:{port}/metrics", timeout=10).read().decode().splitlines()
-        found.append(sum(int(line.split()[-1]) for line in lines if line.startswith("minfs_mount_operation_seconds_count")) / FILES)
-    assert 0 < min(found) <= 1.4, found
-    return min(found)
+    listed = run("ls", "-lR", "--time-style=full-iso", ".", cwd=a / "tree")
+    # A recall would keep the new mount from caching.
+    until("the writer has given its write leases back", lambda: session_of(a.parent)["write_leases"] == 0)
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    with Mount("--monitoring-port", port, remote(a)) as cold:
+        began = time.monotonic()
+        assert run("ls", "-lR", "--time-style=full-iso", ".", cwd=cold.path / "tree") == listed
+        seconds = time.monotonic() - began
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        lines = opener.open(f"http://127.0.0.1:{port}/metrics", timeout=10).read().decode().splitlines()
+    requests = sum(int(line.split()[-1]) for line in lines if line.startswith("minfs_mount_operation_seconds_count"))
+    # The kernel's cache expires each second. It may then ask again for the 20 files of the current directory.
+    assert 0 < requests <= 1.4 * FILES + 20 * int(seconds), (requests, seconds)
+    return f"{requests} requests in {seconds:.1f} s"
 
 
-if "--turns" in sys.argv:
-    check(sqlite_from_two_mounts)
 main()

@@ -49,13 +49,15 @@ def without_servers_calls_wait_and_can_be_interrupted(a, b):
     write_durably(a / "synced", b"before all were killed")
     # A job in the background of a script inherits that SIGINT is ignored.
     call = "import os, signal, sys; signal.signal(2, signal.default_int_handler); print(flush=True); input(); os.mkdir(sys.argv[1])"
-    # Each call has its own directory, or the second could wait for the kernel's directory lock instead of the mount.
+    # Each call has its own directory, or it could wait for the kernel's directory lock instead of the mount.
     # The other mount creates them, so that this one has no write lease under which it could queue the calls.
-    for name in ("first", "second"):
+    signals = (signal.SIGINT, signal.SIGTERM, signal.SIGKILL)
+    for name in ("patient", *(it.name for it in signals)):
         (b / name).mkdir()
         assert os.listdir(a / name) == []
-    interrupted, patient = python(call, a / "first/never"), python(call, a / "second/later")
-    for process in (interrupted, patient):
+    interrupted = {it: python(call, a / it.name / "never") for it in signals}
+    patient = python(call, a / "patient/later")
+    for process in (*interrupted.values(), patient):
         process.stdout.readline()
     buffered = os.open(a / "synced", os.O_WRONLY)
     ask("kill-metaservers")
@@ -63,17 +65,19 @@ def without_servers_calls_wait_and_can_be_interrupted(a, b):
         os.write(buffered, b"before")
         # A child closes its copy of the descriptor, and does not wait for that.
         ended(python("pass"))
-        for process in (interrupted, patient):
+        for process in (*interrupted.values(), patient):
             print(file=process.stdin, flush=True)
             until("the call waits", lambda process=process: waits_for_a_mount(process))
-        interrupted.send_signal(signal.SIGINT)
-        ended(interrupted, code=-signal.SIGINT, limit=10)
+        for number, process in interrupted.items():
+            process.send_signal(number)
+        for number, process in interrupted.items():
+            ended(process, code=-number, limit=10)
         assert patient.poll() is None
     finally:
         ask("start-metaservers")
     ended(patient)
     os.close(buffered)
-    assert (os.listdir(b / "first"), os.listdir(b / "second")) == ([], ["later"])
+    assert list(b.glob("*/*")) == [b / "patient/later"]
     assert (b / "synced").read_bytes() == b"before all were killed"
 
 

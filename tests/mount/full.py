@@ -2,9 +2,23 @@
 
 import os
 import random
-from errno import ENOSPC
+from errno import EDQUOT, ENOSPC
 
-from harness import MIB, check, main, refused, sync, write_durably
+from harness import KIB, MIB, check, main, minfs, opened, refused, remote, sync, write_durably
+
+
+@check
+def a_quota_gives_edquot_in_close_and_a_full_one_in_write(a, b):
+    minfs("quota", remote(a), "--bytes", KIB)
+    file = os.open(a / "closed", os.O_WRONLY | os.O_CREAT)
+    os.write(file, b"fits")
+    os.write(file, bytes(KIB))
+    refused(EDQUOT, os.close, file)
+    for path in (a / "closed", a):
+        refused(EDQUOT, sync, path)
+    write_durably(a / "closed", bytes(KIB))
+    with opened(b / "more") as file:
+        refused(EDQUOT, os.write, file, b"x")
 
 
 @check

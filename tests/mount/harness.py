@@ -34,6 +34,7 @@ FOR_ALL_USERS = ["--allow-other"] if os.geteuid() == 0 else []
 LIBC = ctypes.CDLL(None, use_errno=True)
 
 checks = []
+left_out = []
 numbers = itertools.count()
 until = functools.partial(wait.until, seconds=EVENTUALLY)
 
@@ -45,6 +46,26 @@ class Skipped(Exception):
 def check(function):
     checks.append(function)
     return function
+
+
+def long_check(part, runs):
+    """A check for this part of `scripts/test.sh --long`. Any other run names it as left out."""
+
+    def register(function):
+        if runs:
+            return check(function)
+        left_out.append(f"{Path(sys.argv[0]).name}::{function.__name__}\tleft to scripts/test.sh --long {part}\n")
+        return function
+
+    return register
+
+
+def name_left_out():
+    """scripts/checks/tally.py lists the lines of MINFS_SKIPS at the end of a run."""
+    sys.stdout.writelines(left_out)
+    if path := os.environ.get("MINFS_SKIPS"):
+        with open(path, "a") as skips:
+            skips.writelines(left_out)
 
 
 def need_root():
@@ -305,6 +326,7 @@ def main(*arguments):
         passed = [run_check(one, [first, second]) for one in chosen]
         alive = [mount.process.poll() is None for mount in (first, second)]
     print(f"{passed.count(True)} of {len(passed)} passed")
+    name_left_out()
     if False in passed + alive:
         for log in sorted(WORK.glob("*.log")):
             print(f"--- the end of {log.name}", *log.read_text(errors="replace").splitlines()[-15:], sep="\n")

@@ -355,13 +355,21 @@ def a_walk_shares_the_leases_of_its_directories(a, b):
         with Mount(remote(a)) as cold:
             assert run("ls", "-lR", "--time-style=full-iso", ".", cwd=cold.path / "tree") == listed
 
-    until("it takes fewer log entries than directories", lambda: cost("log-index", walk) < directories)
+    # Recalls would add entries.
+    until("the writer has given its write leases back", lambda: session_of(a.parent)["write_leases"] == 0)
+    assert cost("log-index", walk) < directories
 
 
 @check
 def a_frozen_mount_delays_others_only_in_its_directories(a, b):
-    minfs("mkdir", remote(a / "read"), remote(a / "other"))
+    minfs("mkdir", remote(a / "read"), remote(a / "other"), remote(a / "locked"))
+    minfs("put", "-", remote(a / "locked/f"))
+    hold = "import fcntl, os, sys; fcntl.flock(os.open(sys.argv[1], os.O_RDONLY), fcntl.LOCK_EX); print(flush=True); input()"
     took = {}
+
+    def lock():
+        with opened(a / "locked/f", os.O_RDONLY) as file:
+            fcntl.flock(file, fcntl.LOCK_EX)
 
     def timed(name, work):
         began = time.monotonic()
@@ -373,16 +381,24 @@ def a_frozen_mount_delays_others_only_in_its_directories(a, b):
         together(
             lambda: timed("read", (b / "read/f").touch),
             lambda: timed("written", lambda: os.listdir(b / "written")),
+            lambda: timed("lock", lock),
             lambda: timed("one request", lambda: took.update(code=ask(f"list {remote(b / 'written')}"))),
         )
 
-    with Mount(remote(a)) as reader, Mount(remote(a)) as writer:
+    with Mount(remote(a)) as reader, Mount(remote(a)) as writer, Mount(remote(a)) as locker:
+        holder = python(hold, locker.path / "locked/f")
+        holder.stdout.readline()
         warm((reader.path / "read/f").exists)
         fill(writer.path / "written")
-        write_durably(writer.path / "written/synced", b"synced")
+        (writer.path / "written/new").write_bytes(b"synced")
+        (writer.path / "written/new").rename(writer.path / "written/synced")
+        # An fsync of any file stores the closed files and the changes of names.
+        sync(writer.path / "written/0")
         (writer.path / "written/queued").touch()
-        with frozen(reader, writer):
+        with frozen(reader, writer, locker):
             others()
+        print(file=holder.stdin, flush=True)
+        ended(holder)
         assert (reader.path / "read/f").exists() and (b / "written/synced").read_bytes() == b"synced"
         assert os.listdir(writer.path / "written") == os.listdir(b / "written")
         until("it has a new session", lambda: session_of(writer.path))
@@ -394,8 +410,8 @@ def a_frozen_mount_delays_others_only_in_its_directories(a, b):
                 os.fsync(directory)
         write_durably(writer.path / "written/later", b"later")
     assert took.pop("code") == 14, "UNAVAILABLE"
-    limits = {"elsewhere": 0, "read": 3, "written": 10, "one request": 5}
-    assert all(took[name] < limit + BUSY for name, limit in limits.items()) and took["read"] > 2, took
+    limits = {"elsewhere": 0, "read": 3, "written": 10, "lock": 10, "one request": 5}
+    assert all(took[name] < limit + BUSY for name, limit in limits.items()) and took["read"] > 2 and took["lock"] > 5, took
     return ", ".join(f"{name} {seconds:.2f} s" for name, seconds in took.items())
 
 

@@ -10,12 +10,13 @@ import re
 import socket
 import stat
 import struct
+import threading
 import time
 from errno import E2BIG, EAGAIN, EDQUOT, EEXIST, EISDIR, ENAMETOOLONG, ENODATA, ENOENT, ENOSPC, ENOTDIR, ENOTEMPTY, EROFS
 
 import programs
 from harness import KIB, MIB, ask, check, ended, local, main, minfs, opened, python, refused, remote, run, together, until
-from harness import EXCHANGE, NOREPLACE, rename, s3, sync, write_durably
+from harness import EVENTUALLY, EXCHANGE, NOREPLACE, rename, s3, sync, write_durably
 
 
 def content(size, seed=1):
@@ -174,6 +175,26 @@ def an_open_file_outlives_its_name(a, b):
 
 
 @check
+def an_open_file_outlives_what_s3_and_the_command_do_to_its_name(a, b):
+    new = local() / "new"
+    new.write_text("new")
+    changes = {
+        "rm": lambda path: minfs("rm", path),
+        "mv": lambda path: minfs("mv", path, f"{path}-moved"),
+        "delete": lambda path: s3(path, "--request", "DELETE"),
+        "put": lambda path: s3(path, "--upload-file", new),
+    }
+    for name, change in changes.items():
+        write_durably(a / name, b"old")
+        with opened(a / name) as file:
+            change(remote(a / name))
+            os.pwrite(file, b"er", 3)
+            os.fsync(file)
+            assert os.pread(file, 9, 0) == b"older", name
+    assert {path.name: path.read_text() for path in b.iterdir()} == {"mv-moved": "older", "put": "new"}
+
+
+@check
 def hard_links_are_one_file(a, b):
     (a / "d").mkdir()
     (a / "f").write_text("one")
@@ -201,6 +222,22 @@ def appends_of_two_mounts_never_mix(a, b):
     together(lambda: append(a, "a"), lambda: append(b, "b"))
     lines = (a / "log").read_bytes().splitlines()
     assert sorted(lines, key=lambda line: line[:1]) == records("a") + records("b")
+
+
+@check
+def the_largest_atomic_appends_never_mix(a, b):
+    def append(directory, mark):
+        # With O_DSYNC, each request of the kernel is a commit. So a split would let the other mount in.
+        with opened(directory / "log", os.O_WRONLY | os.O_APPEND | os.O_DSYNC) as file:
+            for _ in range(3):
+                both.wait()
+                assert os.write(file, mark * length + b"\n") == 512 * KIB
+
+    length = 512 * KIB - 1
+    both = threading.Barrier(2, timeout=EVENTUALLY)
+    write_durably(a / "log", b"\n")
+    together(lambda: append(a, b"a"), lambda: append(b, b"b"))
+    assert sorted((a / "log").read_bytes().splitlines()) == [b""] + [b"a" * length] * 3 + [b"b" * length] * 3
 
 
 @check
@@ -243,13 +280,21 @@ def a_lock_brings_the_bytes_that_were_written_under_it(a, b):
     count = """
 import fcntl, os, sys
 file = os.open(sys.argv[1], os.O_RDWR)
+print(os.pread(file, 4, 0), flush=True)
+input()
 for _ in range(10):
     fcntl.lockf(file, fcntl.LOCK_EX)
     os.pwrite(file, b"%4d" % (int(os.pread(file, 4, 0)) + 1), 0)
     fcntl.lockf(file, fcntl.LOCK_UN)
 """
     (a / "f").write_text("   0")
-    for process in [python(count, a / "f"), python(count, b / "f")]:
+    processes = [python(count, a / "f"), python(count, b / "f")]
+    # Both have cached the old content before one of them counts.
+    for process in processes:
+        process.stdout.readline()
+    for process in processes:
+        print(file=process.stdin, flush=True)
+    for process in processes:
         ended(process)
     assert (a / "f").read_text() == "  20"
 

@@ -6,7 +6,7 @@ import json
 import os
 import random
 import stat
-from errno import EACCES, EAGAIN
+from errno import EACCES, EAGAIN, ESTALE
 from pathlib import Path
 
 from harness import KIB, Mount, check, local, main, minfs, opened, refused, remote, session_of, sync, together, until, write_durably
@@ -130,11 +130,15 @@ def gets(lock, file):
     return False
 
 
+def store(file, content):
+    os.pwrite(file, content, 0)
+    os.fsync(file)
+
+
 def stores(file, content):
     """Whether a write and its fsync succeed."""
     with contextlib.suppress(OSError):
-        os.pwrite(file, content, 0)
-        os.fsync(file)
+        store(file, content)
         return True
     return False
 
@@ -168,7 +172,8 @@ def a_lock_ends_with_the_right_at_its_file(a, b):
                 lose(a / name / "f")
                 until(f"the lock is free: {name}", lambda lock=lock, other=other: gets(lock, other))
             regain(a / name / "f")
-            assert not stores(held, b"bad"), name
+            for _ in range(2):
+                refused(ESTALE, store, held, b"bad")
             with contextlib.suppress(OSError):
                 os.close(held)
             assert (b / name / "f").read_bytes() == b"old", name
