@@ -38,6 +38,10 @@ pub const MAY_LAG: &str = "minfs-may-lag";
 /// then waits only for the mounts that write in that tree.
 pub const SNAPSHOT_OF: &str = "minfs-snapshot-of";
 
+/// Sent with `Watch`, with any value. The watch then also reports the changes that give a path no new version, such as
+/// a legal hold or a quota. They must be asked for, because an S3 gateway would turn them into false events.
+pub const ALL_CHANGES: &str = "minfs-all-changes";
+
 /// Sent by a DataServer, with the `position` from its latest heartbeat response. A MetaServer whose state does not
 /// include that position refuses the call.
 pub const SERVED: &str = "minfs-served";

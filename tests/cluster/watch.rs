@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::{FutureExt, StreamExt};
-use minfs_client::{Client, Kind, Options, Reason, Replace, Source, Watch};
+use minfs_client::{Client, Kind, Options, Quota, Reason, Replace, Source, Watch};
 use tokio::time::timeout;
 
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
@@ -76,6 +76,28 @@ async fn a_watch_loses_no_change_in_a_failover() {
     let mut again = watcher.watch_after("/renamed", begun).await.unwrap();
     expected.insert("first".to_owned());
     assert_eq!(created_until(&mut again, "29").await, expected);
+
+    // A quota gives the directory no new version. The watch has changed its server, and still asks for such changes.
+    client.create("/renamed/limited", Kind::Directory).await.unwrap();
+    created_until(&mut watch, "limited").await;
+    let mut entries = client
+        .watch_entries_after("/renamed", watch.moment())
+        .await
+        .unwrap();
+    let quota = Quota {
+        files: Some(7),
+        ..Quota::default()
+    };
+    client.set_quota("/renamed/limited", quota).await.unwrap();
+    client.create("/renamed/next", Kind::File).await.unwrap();
+    assert_eq!(
+        Vec::from_iter(created_until(&mut watch, "next").await),
+        ["limited", "next"]
+    );
+    assert_eq!(
+        Vec::from_iter(created_until(&mut entries, "next").await),
+        ["next"]
+    );
 
     // Changes elsewhere move the moment on, and are no item.
     client.create("/elsewhere", Kind::File).await.unwrap();

@@ -228,6 +228,29 @@ class Events(unittest.TestCase):
         self.expect(("ObjectCreated:CompleteMultipartUpload", "parts", 3))
         self.assertEqual(code_of(lambda: notify(self.s3, bucket, rule(events=["s3:ObjectCreated:Copy"]))), "InvalidArgument")
 
+    def test_watch_prints_changes_of_older_versions_which_are_no_events(self):
+        bucket = self.bucket()
+        self.s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+        key = {"Bucket": bucket, "Key": "d/k"}
+        old = self.s3.put_object(**key)["VersionId"]
+        self.expect((PUT, "d/k", 0))
+        self.s3.put_object(**key, Body=b"1")
+        self.expect((PUT, "d/k", 1))
+        command = ["timeout", "60", servers.PROGRAMS / "minfs", *self.site.options, "watch", f"/{bucket}"]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as watch, contextlib.ExitStack() as end:
+            end.callback(watch.terminate)
+            self.assertIn("watching", watch.stderr.readline())
+            self.s3.put_object_tagging(**key, VersionId=old, Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
+            self.s3.put_object(Bucket=bucket, Key="next")
+            self.expect((PUT, "next", 0))
+            printed = [watch.stdout.readline().split()[1:] for _ in range(2)]
+            self.assertEqual(printed, [["changed", f"/{bucket}/d/k"], ["changed", f"/{bucket}/next"]])
+            self.site.minfs("rm", "-r", f"/{bucket}/d")
+            self.expect((MARKER, "d/k", None))
+            self.assertEqual(watch.stdout.readline().split()[1:], ["removed", f"/{bucket}/d"])
+            self.s3.delete_object_tagging(**key, VersionId=old)
+            self.assertEqual(watch.stdout.readline().split()[1:], ["removed", f"/{bucket}/d/k"])
+
     def test_only_the_operator_names_targets(self):
         bucket = self.bucket()
         self.s3.create_bucket(Bucket="other")

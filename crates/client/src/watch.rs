@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, Stream, StreamExt};
+use minfs_proto::metadata::ALL_CHANGES;
 use minfs_proto::v1::{ChangedPath, Target, WatchPage, WatchRequest};
 use tokio::time::{sleep, timeout};
 use tonic::{Response, Status, Streaming};
@@ -32,7 +33,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 ///
 /// Each item lists paths that were created, changed or deleted, with the entry that is now at each path. Several
 /// changes of a path may be merged into one, and after a failover a path may be reported twice. When a directory is
-/// moved or deleted, the entries inside it are not reported.
+/// moved or deleted, the entries inside it are not reported. A path is also reported when its object lock, its quota,
+/// its replication factor or one of its older versions changes.
 ///
 /// The stream ends after its first error. After [`Error::Unavailable`], resume by passing [`Self::moment`] to
 /// [`Client::watch_after`]. After [`Reason::ChangesExpired`], start a new watch and list the directory again.
@@ -106,7 +108,22 @@ impl Client {
     /// Fails if `directory` is missing or is not a directory. Fails with [`Reason::ChangesExpired`] if no server
     /// remembers all changes since `after`.
     pub async fn watch_after(&self, directory: impl Into<Target>, after: Moment) -> Result<Watch> {
-        watch(self.at(Moment::PRESENT), checked(directory)?, after).await
+        watch(self.at(Moment::PRESENT), checked(directory)?, after, Scope::All).await
+    }
+
+    /// Works like [`Self::watch_after`], but reports only the paths that were removed or got a new version. It leaves out
+    /// changes of object locks, quotas, replication factors and older versions.
+    ///
+    /// # Errors
+    /// Fails for the same reasons as [`Self::watch_after`].
+    pub async fn watch_entries_after(&self, directory: impl Into<Target>, after: Moment) -> Result<Watch> {
+        watch(
+            self.at(Moment::PRESENT),
+            checked(directory)?,
+            after,
+            Scope::Entries,
+        )
+        .await
     }
 
     /// The moment of the last change in the cluster. Unlike a time, it does not depend on this machine's clock. The user needs
@@ -115,7 +132,7 @@ impl Client {
     /// # Errors
     /// Fails if `directory` is missing or is not a directory, or if the user may not read it.
     pub async fn last_change(&self, directory: impl Into<Target>) -> Result<Moment> {
-        let (first, _) = subscribe(self, checked(directory)?, 0).await?;
+        let (first, _) = subscribe(self, checked(directory)?, 0, Scope::Entries).await?;
         Ok(Moment::of_change(first.stamp))
     }
 
@@ -136,7 +153,14 @@ impl Client {
     }
 }
 
-fn watch(client: Client, target: Target, after: Moment) -> BoxFuture<'static, Result<Watch>> {
+/// Which changes a watch reports.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    Entries,
+    All,
+}
+
+fn watch(client: Client, target: Target, after: Moment, scope: Scope) -> BoxFuture<'static, Result<Watch>> {
     Box::pin(async move {
         // Watch a directory by inode, so that it is still found after a rename. For a non-directory, keep the path, so
         // that it appears in the server's error.
@@ -148,7 +172,7 @@ fn watch(client: Client, target: Target, after: Moment) -> BoxFuture<'static, Re
             },
             Kind::File | Kind::Symlink => target,
         };
-        let (mut first, answers) = subscribe(&client, target.clone(), after.number()).await?;
+        let (mut first, answers) = subscribe(&client, target.clone(), after.number(), scope).await?;
         // A cluster without any change has the stamp (change number) 0. Use 1 instead, because resuming the watch after
         // 0 would mean "from now on".
         first.stamp = first.stamp.max(1);
@@ -159,6 +183,7 @@ fn watch(client: Client, target: Target, after: Moment) -> BoxFuture<'static, Re
         let follower = Follower {
             client,
             target,
+            scope,
             stamp: first.stamp,
             answers,
         };
@@ -174,6 +199,7 @@ fn watch(client: Client, target: Target, after: Moment) -> BoxFuture<'static, Re
 struct Follower {
     client: Client,
     target: Target,
+    scope: Scope,
     stamp: u64,
     answers: Streaming<WatchPage>,
 }
@@ -187,7 +213,8 @@ impl Follower {
                 log::debug!("a watch begins again: {ended:?}");
                 sleep(PAUSE).await;
                 let first;
-                (first, self.answers) = subscribe(&self.client, self.target.clone(), self.stamp).await?;
+                (first, self.answers) =
+                    subscribe(&self.client, self.target.clone(), self.stamp, self.scope).await?;
                 first
             }
         };
@@ -201,6 +228,7 @@ fn subscribe(
     client: &Client,
     target: Target,
     after: u64,
+    scope: Scope,
 ) -> BoxFuture<'_, Result<(WatchPage, Streaming<WatchPage>)>> {
     let request = WatchRequest {
         target: Some(target),
@@ -210,7 +238,10 @@ fn subscribe(
     // A server forgets past changes when it restarts, but other servers may still have them. So treat each server's
     // first "expired" as a reason to retry.
     let forgetful = Arc::new(Mutex::new(HashSet::new()));
-    let subscribed = client.call(OperationKind::Read, request, move |server, request| {
+    let subscribed = client.call(OperationKind::Read, request, move |server, mut request| {
+        if scope == Scope::All {
+            request.metadata_mut().insert(ALL_CHANGES, 1.into());
+        }
         let forgetful = forgetful.clone();
         Box::pin(async move {
             let answer = server.files().watch(request).await.map_err(|status| {

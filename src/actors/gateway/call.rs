@@ -231,6 +231,11 @@ impl Call {
         served.and_then(|served| served.to_str().ok()).unwrap_or_default()
     }
 
+    /// Whether a watch also reports the changes that give a path no new version.
+    pub fn wants_all_changes(&self) -> bool {
+        self.metadata.contains_key(metadata::ALL_CHANGES)
+    }
+
     /// The directory whose tree a new snapshot is meant for.
     pub fn snapshot_of(&self) -> InodeId {
         let named = || {

@@ -175,12 +175,15 @@ impl<'a> Sender<'a> {
         }
         let resumed = self
             .client
-            .watch_after(self.root(), Moment::of_change(self.after().max(1)))
+            .watch_entries_after(self.root(), Moment::of_change(self.after().max(1)))
             .await;
         let (mut watch, has_gap) = match resumed {
-            Err(error) if error.reason() == Some(Reason::ChangesExpired) => {
-                (self.client.watch(self.root()).await?, true)
-            }
+            Err(error) if error.reason() == Some(Reason::ChangesExpired) => (
+                self.client
+                    .watch_entries_after(self.root(), Moment::PRESENT)
+                    .await?,
+                true,
+            ),
             resumed => (resumed?, false),
         };
         let same = self.read_buckets().await?;

@@ -236,6 +236,11 @@ pub trait Tables: ReadTables {
     fn put_entry(&mut self, parent: InodeId, name: &str, entry: &Entry) -> Result<(), Self::Error>;
     /// Removes an entry.
     fn remove_entry(&mut self, parent: InodeId, name: &str) -> Result<(), Self::Error>;
+    /// Tells watchers of a change that gives a path no new version. `names` lead from `directory` to the path, which need
+    /// not exist. A final `%self` counts only behind a directory. This writes no record, and counts as no work.
+    fn note_change(&mut self, _directory: InodeId, _names: &[&str]) -> Result<(), Self::Error> {
+        Ok(())
+    }
     /// Writes the record of a directory.
     fn put_directory(&mut self, inode: InodeId, directory: &Directory) -> Result<(), Self::Error>;
     /// Removes the record of a directory.

@@ -27,6 +27,9 @@ pub struct ChangedNames {
     /// The subset of `names` that were non-empty directories and have been deleted. The list may also contain false
     /// positives.
     pub deleted_trees: Vec<(InodeId, String)>,
+    /// The names that changed without getting a new version. If the directory of a name is gone, the list has its
+    /// nearest existing ancestor, and the path from there.
+    pub in_place: Vec<(InodeId, String)>,
 }
 
 /// The most recently changed names, oldest first.
@@ -49,12 +52,12 @@ impl RecentChanges {
     }
 
     pub(super) fn add(&mut self, changed: ChangedNames) {
-        self.names += changed.names.len();
+        self.names += changed.names.len() + changed.in_place.len();
         self.entries.push_back(Arc::new(changed));
         while self.names > MAX_NAMES
             && let Some(oldest) = self.entries.pop_front()
         {
-            self.names -= oldest.names.len();
+            self.names -= oldest.names.len() + oldest.in_place.len();
             self.floor = oldest.stamp;
         }
     }
@@ -95,6 +98,7 @@ mod tests {
             stamp: Stamp(stamp),
             names: vec![(InodeId::ROOT, "a".to_owned()); names],
             deleted_trees: Vec::new(),
+            in_place: Vec::new(),
         }
     }
 

@@ -51,11 +51,13 @@ pub(super) async fn watch(
     let target = target_from_proto(request.target)?;
     backend.neighbours.raft_node.await_read(call).await?;
     let reader = call.reader();
+    let wants_all_changes = call.wants_all_changes();
     let find = move |view: &StateView<'_>| {
         let watched = Watched {
             directory: directory_at(view, &reader, &target, Stamp::PRESENT)?.inode,
             reader: reader.clone(),
             target: target.clone(),
+            wants_all_changes,
         };
         Ok((watched, view.counters()?.last_stamp))
     };
@@ -99,6 +101,7 @@ struct Watched {
     reader: Reader,
     target: Target,
     directory: InodeId,
+    wants_all_changes: bool,
 }
 
 /// How far a watch has got. It has covered all changes up to the stamp `after`, and the first `names` changed names of
@@ -186,7 +189,8 @@ impl Watched {
             .map(|(parent, name)| (parent, name))
             .collect();
         'entries: for entry in changed {
-            for (parent, name) in entry.names.iter().skip(position.names) {
+            let in_place = entry.in_place.iter().filter(|_| self.wants_all_changes);
+            for (parent, name) in entry.names.iter().chain(in_place).skip(position.names) {
                 if seen.len() >= PAGE_NAMES
                     || bytes >= PAGE_BYTES
                     || work - view.budget().work > MEDIUM.work / 2
@@ -204,14 +208,20 @@ impl Watched {
                 let Some(Some(above)) = directories.get(parent) else {
                     continue;
                 };
-                let entry = view.entry(*parent, name)?;
+                let path = format!("{above}{name}");
+                let (parent, name) = &descend(view, *parent, name)?;
+                let entry = if name.contains('/') {
+                    None
+                } else {
+                    view.entry(*parent, name)?
+                };
                 let had_content = deleted_trees.contains(&(parent, name))
                     || entry.as_ref().map_or(Ok(false), |entry| {
                         follows_directory(view, *parent, name, entry, position.after)
                     })?;
                 let node = entry.map(|entry| node(view, name.clone(), entry, Stamp::PRESENT));
                 let path = v1::ChangedPath {
-                    path: format!("{above}{name}"),
+                    path,
                     node: node.transpose()?,
                     had_content,
                 };
@@ -229,6 +239,21 @@ impl Watched {
         }
         Ok((paths, position))
     }
+}
+
+/// Follows the directories of `path` as far as they exist. Returns the last of them, and the rest of the path.
+fn descend(
+    view: &StateView<'_>,
+    mut directory: InodeId,
+    mut path: &str,
+) -> Result<(InodeId, String), StorageError> {
+    while let Some((name, rest)) = path.split_once('/')
+        && let Some(below) = view.entry(directory, name)?.filter(Entry::is_directory)
+    {
+        directory = below.inode;
+        path = rest;
+    }
+    Ok((directory, path.to_owned()))
 }
 
 /// Returns the path of the directory `inode` relative to `top`, with a trailing slash unless the path is empty. Returns

@@ -335,6 +335,10 @@ impl<T: Tables> Tables for Metered<'_, T> {
         self.tables.remove_entry(parent, name).map_err(Stop::Tables)
     }
 
+    fn note_change(&mut self, directory: InodeId, names: &[&str]) -> Result<(), Self::Error> {
+        self.tables.note_change(directory, names).map_err(Stop::Tables)
+    }
+
     /// Every hard link shows the file's link count, so this write counts as a change in each directory that contains
     /// one of the links.
     fn put_names(&mut self, inode: InodeId, names: &Names) -> Result<(), Self::Error> {

@@ -301,6 +301,7 @@ pub(crate) fn set_replicas<T: Tables>(
         }
     }
     replication::set(tables, runs, replicas)?;
+    tables.note_change(place.directory, &[&place.name])?;
     Ok(Ok(Outcome::Changed))
 }
 

@@ -93,6 +93,7 @@ pub(crate) fn forget_change<T: Tables>(
         }
         (_, present) => return bring_forward(tables, context, place, older, present),
     }
+    tables.note_change(directory, &[&name])?;
     Ok(Ok(Outcome::Changed))
 }
 
@@ -141,6 +142,7 @@ fn bring_forward<T: Tables>(
         tables.put_entry(directory, name, &older.entry)?;
     }
     add_totals(tables, directory, growth, Some(context.time))?;
+    tables.note_change(directory, &[name])?;
     Ok(Ok(Outcome::Changed))
 }
 

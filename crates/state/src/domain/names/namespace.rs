@@ -331,6 +331,9 @@ pub(crate) fn delete_forever<T: Tables>(
         Forgotten::Nothing if !exists => return Ok(Err(not_found(target))),
         Forgotten::Nothing | Forgotten::All => Outcome::Deleted,
     };
+    if !exists {
+        tables.note_change(place.directory, &[&place.name])?;
+    }
     // Every multipart upload ends by permanently deleting its parts. Parts are not objects, so that does not update
     // `last_erased`.
     if context.format >= WITH_ERASURE_STAMP && !target.path.names().any(|name| name == UPLOADS) {
@@ -431,7 +434,7 @@ pub(crate) fn set_rules<T: Tables>(
     keeps_versions: Option<bool>,
 ) -> Result<Applied, T::Error> {
     let demand = context.access.to(Right::Administer);
-    let (_, _, entry) = allowed!(existing(tables, demand, target, LastLink::Follow)?);
+    let (directory, name, entry) = allowed!(existing(tables, demand, target, LastLink::Follow)?);
     let Some(mut record) = tables.directory(entry.inode)? else {
         return Ok(Err(refusals::not_a_directory(target).into()));
     };
@@ -444,5 +447,6 @@ pub(crate) fn set_rules<T: Tables>(
     counters.keeps_versions |= record.keeps_versions;
     tables.put_counters(counters)?;
     count_change(tables, entry.inode, old, record.quota)?;
+    tables.note_change(directory, &[&name])?;
     Ok(Ok(Outcome::Changed))
 }

@@ -53,6 +53,7 @@ pub(crate) fn configure<T: Tables>(
         }
         record.object_lock = object_lock;
         tables.put_directory(old.inode, &record)?;
+        tables.note_change(directory, &[&name])?;
         start_clock(tables, tenure)?;
     }
     if let Some(access) = access.filter(|access| *access != old.attributes.access) {
@@ -146,6 +147,7 @@ pub(crate) fn change_version<T: Tables>(
         }
     }
     note_lock(tables, directory, &entry)?;
+    key.note_change(tables)?;
     Ok(Ok(Outcome::Changed))
 }
 

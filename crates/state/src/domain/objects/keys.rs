@@ -71,6 +71,12 @@ impl Key {
     pub fn versions(&self) -> Versions {
         Versions::new(self.bucket.inode, self.names.clone(), self.view)
     }
+
+    /// Tells watchers that one of the key's versions or delete markers has changed.
+    pub(super) fn note_change<T: Tables>(&self, tables: &mut T) -> Result<(), T::Error> {
+        let names = Vec::from_iter(self.names.iter().map(String::as_str).chain([ITSELF]));
+        tables.note_change(self.bucket.inode, &names)
+    }
 }
 
 /// The path to the file of a key, split into the directories that exist and the remaining names.
@@ -371,6 +377,7 @@ fn mark_deleted<T: Tables>(
         ..Role::default()
     };
     let marker = context.past(Entry::nothing(context.stamp), Change::Deleted, role);
+    key.note_change(tables)?;
     file_past(tables, directory, name, None, &marker)
 }
 
@@ -430,6 +437,7 @@ pub(crate) fn delete_version<T: Tables>(
     if let Some(newest) = key.versions().next(tables)?.filter(|_| version.is_latest) {
         bring_forward(tables, context, &key, &newest)?;
     }
+    key.note_change(tables)?;
     Ok(Ok(Outcome::Deleted))
 }
 

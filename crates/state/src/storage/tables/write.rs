@@ -7,6 +7,7 @@ use heed::{Env, RoTxn, WithoutTls};
 use minfs_leases::records::{Key, RECALL};
 use minfs_proto::admin::SignOnRules;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
+use minfs_proto::object_keys::ITSELF;
 use minfs_proto::raft as pb;
 
 use super::access::{index_key, person_key, rules_key, sign_in_key};
@@ -22,7 +23,7 @@ use crate::domain::state::{
     ChecksumPage, Counters, DataServer, Directory, Entry, Extent, Garbage, HIDDEN, Hold, Index, Names,
     PastEntry, Piece, RuleSet, Session, SessionId, Snapshot, Stamp, UsedRun, User, WriteState,
 };
-use crate::domain::tables::{ExpiryKey, RequestRecord, Tables};
+use crate::domain::tables::{ExpiryKey, ReadTables, RequestRecord, Tables};
 use crate::encoding::OLDEST_FORMAT;
 use crate::storage::StorageError;
 use crate::storage::changes::ChangedNames;
@@ -49,6 +50,8 @@ pub struct StateTxn<'e> {
     old_directories: Vec<(InodeId, Option<ChangedDirectory>)>,
     /// The names that the present log entry has changed.
     changed: Vec<(InodeId, String)>,
+    /// The names that the present log entry has changed without a new version; see [`ChangedNames::in_place`].
+    in_place: Vec<(InodeId, String)>,
     /// The non-empty directories that the current log entry has deleted; see [`ChangedNames::deleted_trees`].
     deleted_trees: Vec<(InodeId, String)>,
     /// The names that earlier entries of the transaction have changed.
@@ -65,6 +68,8 @@ struct Part {
     counters: Counters,
     /// The length of `changed`.
     changed: usize,
+    /// The length of `in_place`.
+    in_place: usize,
     /// The length of `old_directories`.
     old_directories: usize,
 }
@@ -87,6 +92,7 @@ impl<'e> StateTxn<'e> {
             parts: Vec::new(),
             old_directories: Vec::new(),
             changed: Vec::new(),
+            in_place: Vec::new(),
             deleted_trees: Vec::new(),
             changes: Vec::new(),
             recalled: Vec::new(),
@@ -143,11 +149,12 @@ impl<'e> StateTxn<'e> {
     /// Ends a log entry: stores its id as the last applied one, and the state hash after it.
     pub(in crate::storage) fn end_entry(&mut self, log_id: &pb::LogId) -> Result<(), StorageError> {
         let deleted_trees = std::mem::take(&mut self.deleted_trees);
-        if !self.changed.is_empty() {
+        if !self.changed.is_empty() || !self.in_place.is_empty() {
             self.changes.push(ChangedNames {
                 stamp: self.counters.last_stamp,
                 names: std::mem::take(&mut self.changed),
                 deleted_trees,
+                in_place: std::mem::take(&mut self.in_place),
             });
         }
         self.put_directories()?;
@@ -223,6 +230,7 @@ impl Tables for StateTxn<'_> {
             tables: self.txn.savepoint(),
             counters: self.counters,
             changed: self.changed.len(),
+            in_place: self.in_place.len(),
             old_directories: self.old_directories.len(),
         });
         Ok(())
@@ -245,6 +253,7 @@ impl Tables for StateTxn<'_> {
         }
         self.counters = part.counters;
         self.changed.truncate(part.changed);
+        self.in_place.truncate(part.in_place);
         self.txn.roll_back(part.tables)?;
         self.forget_if_outermost();
         Ok(())
@@ -272,6 +281,20 @@ impl Tables for StateTxn<'_> {
         let key = entry_key(parent, name);
         self.set_rewrite(&key, false)?;
         self.txn.delete(self.layout.entries, &key)
+    }
+
+    fn note_change(&mut self, mut directory: InodeId, mut names: &[&str]) -> Result<(), StorageError> {
+        while names.len() > 1
+            && let Some(below) = self.entry(directory, names[0])?.filter(Entry::is_directory)
+        {
+            directory = below.inode;
+            names = &names[1..];
+        }
+        if names.len() > 1 {
+            names = names.strip_suffix(&[ITSELF]).unwrap_or(names);
+        }
+        self.in_place.push((directory, names.join("/")));
+        Ok(())
     }
 
     fn put_directory(&mut self, inode: InodeId, directory: &Directory) -> Result<(), StorageError> {

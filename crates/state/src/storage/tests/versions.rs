@@ -18,6 +18,7 @@ mod aging;
 mod imports;
 mod locks;
 mod random;
+mod watchers;
 
 /// A version id, and the size. `None`: a delete marker.
 type Listed = (String, Option<u64>);

@@ -64,7 +64,7 @@ struct World {
     released: usize,
 }
 
-fn change(key: &str, id: &str) -> VersionChange {
+pub(super) fn change(key: &str, id: &str) -> VersionChange {
     VersionChange {
         bucket: target("/b"),
         key: key.to_owned(),
@@ -76,7 +76,7 @@ fn change(key: &str, id: &str) -> VersionChange {
     }
 }
 
-fn configure(default: Option<RetentionMode>) -> Op {
+pub(super) fn configure(default: Option<RetentionMode>) -> Op {
     Op::Client(ClientOp::ConfigureBucket {
         bucket: target("/b"),
         access: None,
