@@ -108,6 +108,14 @@ async fn every_command_that_reads_the_past_names_a_stand_in() {
     }
 
     assert_eq!(run(&servers, &format!("cat {file} --at {first}")).0, "two");
+    // A snapshot cannot bring the version back, and says so when it is created and when it is read.
+    let (_, said) = run(&servers, &format!("snapshot create late --at {first}"));
+    assert!(said.contains("may hold a later version"), "{said}");
+    assert_eq!(
+        run(&servers, &format!("cat {file} --at late")),
+        ("two".to_owned(), note)
+    );
+    assert_eq!(run(&servers, "snapshot create current").1, "");
     let exact = run(&servers, &format!("cat {file} --at {second}"));
     assert_eq!(exact, ("two".to_owned(), String::new()));
     let json = |line: String| serde_json::from_str::<Value>(&run(&servers, &line).0).unwrap();

@@ -121,7 +121,8 @@ impl Moment {
     /// version that was actually read.
     ///
     /// The history discards file versions that existed for less than a minute. A read that would need such a version
-    /// returns a later version, the stand-in. Reads at whole minutes and at snapshots never return stand-ins.
+    /// returns a later version, the stand-in. Reads at whole minutes, and at snapshots that were taken of the present,
+    /// never return stand-ins.
     pub fn stand_in(self, node: &Node) -> Option<Moment> {
         (self != Self::PRESENT && node.version > self.0).then_some(Moment(node.version))
     }

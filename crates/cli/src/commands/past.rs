@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::listing::ListingRow;
 use crate::shared::moment::At;
-use crate::shared::output::{Output, printable, time};
+use crate::shared::output::{Output, print_error, printable, time};
 
 /// Show the history of a path: when it changed, how, and who did it
 #[derive(Debug, Args)]
@@ -140,6 +140,13 @@ impl Snapshot {
                     return Err(Failure::Usage(message));
                 }
                 let moment = at.client(client).await?.create_snapshot(name).await?;
+                let is_whole_minute = moment.unix_ms() % 60_000 == 0;
+                if at.is_given() && !is_whole_minute {
+                    print_error(
+                        "the snapshot may hold a later version of a file that changed several times in that minute; \
+                         a snapshot of a whole minute is exact",
+                    );
+                }
                 out.if_json(&json!({"created": name, "at": time(moment.unix_ms())}));
             }
             Snapshot::List => {
