@@ -14,5 +14,14 @@ case "${1:-}" in
 esac
 MINFS_BIN_DIR="$(scripts/bench-programs.sh)"
 export MINFS_BIN_DIR
-scripts/setup.sh fuse network juicefs seaweedfs moosefs cephfs >&2
+named=false
+peers=()
+for argument in "$@"; do
+    case "$argument" in
+    juicefs | seaweedfs | moosefs | cephfs) named=true; peers+=("$argument") ;;
+    minfs | minfs-quota | local) named=true ;;
+    esac
+done
+$named || peers=(juicefs seaweedfs moosefs cephfs)
+scripts/setup.sh fuse network "${peers[@]}" >&2
 exec unshare --net sh -c 'ip link set lo up && exec python3 -B benches/mount/bench.py "$@"' sh "$@"

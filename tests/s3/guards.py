@@ -127,6 +127,15 @@ def test_an_unsigned_chunk_has_any_size(bucket):
     assert content(bucket, "k") == data
 
 
+def test_an_announced_trailer_must_come(bucket):
+    put(bucket, "k", body=b"old")
+    request = AWSRequest("PUT", f"{ENDPOINT}/{bucket}/k", {"x-amz-decoded-content-length": "3", "x-amz-trailer": "x-amz-checksum-crc32"})
+    request.context["checksum"] = {"request_algorithm": {"in": "trailer"}}
+    botocore.auth.S3SigV4Auth(KEY, "s3", "us-east-1").add_auth(request)
+    assert unsigned("PUT", request.url, request.headers.items(), b"3\r\nnew\r\n0\r\n\r\n").code == "IncompleteBody"
+    assert content(bucket, "k") == b"old"
+
+
 def signed_chunks(url, chunks, region, trailer):
     """Returns the headers and the parts of the body."""
     headers = {"x-amz-decoded-content-length": str(sum(map(len, chunks)))} | ({"x-amz-trailer": "x-amz-checksum-sha256"} if trailer else {})

@@ -292,3 +292,11 @@ async fn replicas_prints_a_table_and_the_blocks_on_request() {
         "{printed}"
     );
 }
+
+#[tokio::test]
+async fn a_data_server_without_a_heartbeat_is_not_called_healthy() {
+    let (cluster, server) = damaged_cluster();
+    cluster.state().upkeep.data_servers[0].silent_ms = None;
+    let (_, printed) = minfs(&server, &["fsck"]).await;
+    assert!(printed.contains("ds1:8001  unknown  none yet"), "{printed}");
+}

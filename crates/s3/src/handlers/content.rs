@@ -37,6 +37,8 @@ pub(crate) struct Announced {
     checksums: Vec<(Summing, Option<String>)>,
     /// The trailing headers, which can contain the remaining expected values.
     trailer: Option<Trailers>,
+    /// The value of `x-amz-trailer`, which names the checksums that must follow the content.
+    promised: String,
 }
 
 impl Announced {
@@ -72,6 +74,7 @@ impl Announced {
                 .or_else(|| headers.contains_key("content-md5").then(String::new)),
             checksums,
             trailer,
+            promised: behind,
         }
     }
 
@@ -103,6 +106,7 @@ impl Announced {
             md5,
             checksums,
             trailer,
+            promised,
         } = self;
         if let Some(md5) = md5 {
             let digest = BASE64_STANDARD.decode(&md5).unwrap_or_default();
@@ -122,6 +126,16 @@ impl Announced {
             let sent = sent.or_else(|| behind(summing.algorithm()));
             let checksum = summing.end();
             let StoredChecksum { algorithm, value } = &checksum;
+            let is_promised = promised
+                .split(',')
+                .filter_map(algorithm_of)
+                .any(|it| it.eq_ignore_ascii_case(algorithm));
+            if is_promised && sent.is_none() {
+                return Err(s3_error!(
+                    IncompleteBody,
+                    "the {algorithm} that x-amz-trailer announces is missing"
+                ));
+            }
             if let Some(sent) = sent.filter(|sent| sent != value) {
                 return Err(s3_error!(
                     BadDigest,

@@ -320,13 +320,16 @@ fn print_data_servers(out: &mut Output, servers: &[DataServerUpkeep]) {
             (Some(ms), true) => format!("{:.1} s ago", ms as f64 / 1e3),
             (Some(ms), false) => format!("SILENT for {:.0} s", ms as f64 / 1e3),
         };
+        // A new leader has only the stored status until a heartbeat arrives.
+        let is_unconfirmed = server.silent_ms.is_none() && server.status == "healthy";
+        let status = if is_unconfirmed { "unknown" } else { &server.status };
         rows.push([
             printable(&server.id),
             printable(&server.addr),
             printable(
                 DataServer::from(server)
                     .disk_failure
-                    .map_or(&server.status, |_| "NO DISK"),
+                    .map_or(status, |_| "NO DISK"),
             ),
             beat,
             server.blocks.to_string(),

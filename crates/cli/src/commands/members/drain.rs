@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use minfs_client::{Client, Error};
+use minfs_proto::admin::DataServerUpkeep;
 use minfs_proto::admin::change_data_server_request::Change;
 use serde_json::json;
 
@@ -55,15 +56,22 @@ async fn until_drained(client: &Client, out: &Output, id: &str) -> Result<(), Fa
         }
         if last_remark.elapsed() >= REMARK_INTERVAL {
             last_remark = Instant::now();
-            let being_written = match server.open_blocks {
-                0 => String::new(),
-                open => format!(", and {open} that are being written"),
-            };
-            let left = format!("{id}: {} blocks are left{being_written}", server.placed_blocks);
-            out.remark(printable(&left));
+            out.remark(printable(&progress(server, upkeep.unrepairable)));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Says what is left of a drain. `unrepairable` is the number of blocks in the cluster that have no good replica.
+fn progress(server: &DataServerUpkeep, unrepairable: u64) -> String {
+    let mut text = format!("{}: {} blocks are left", server.id, server.placed_blocks);
+    if server.open_blocks > 0 {
+        text += &format!(", and {} that are being written", server.open_blocks);
+    }
+    if unrepairable > 0 {
+        text += "; the cluster has blocks without a good replica, which cannot move: run `minfs fsck`";
+    }
+    text
 }
 
 /// Removes a permanently failed DataServer from the cluster's lists.
@@ -89,4 +97,20 @@ pub(crate) struct Wait {
 pub(crate) fn report(out: &mut Output, name: &str, key: &str, done: &str) -> Result<Exit, Failure> {
     out.result(&json!({ key: name }), printable(&format!("{name} {done}")));
     Ok(Exit::Ok)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_drain_that_may_never_end_says_why() {
+        let server = DataServerUpkeep {
+            id: "ds".to_owned(),
+            placed_blocks: 2,
+            ..DataServerUpkeep::default()
+        };
+        assert_eq!(progress(&server, 0), "ds: 2 blocks are left");
+        assert!(progress(&server, 1).ends_with("run `minfs fsck`"));
+    }
 }
