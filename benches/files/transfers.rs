@@ -1,7 +1,6 @@
 //! How fast files are written and read: many small ones and a large one. MinFS beside SeaweedFS, and a secured cluster beside an
 //! open one.
 
-use std::cell::RefCell;
 use std::fs::{self, File};
 use std::io::BufWriter;
 use std::path::Path;
@@ -16,6 +15,7 @@ use super::seaweed::Seaweed;
 use super::support::blocks::{DataServers, content};
 use super::support::cluster::{Cluster, Setup};
 use super::support::process::processor_time;
+use super::support::wait::until;
 use super::table::{self, Rounds, turns};
 
 const ROUNDS: usize = 5;
@@ -93,17 +93,34 @@ impl System {
         }
     }
 
-    /// Stores a file. Returns how many of its blocks were acknowledged with a replica missing.
-    async fn put(&self, from: &Path, to: &str) -> u64 {
+    /// Stores a file with all three replicas.
+    ///
+    /// A write skips a DataServer whose disk stalls for about a second, and leaves the third replica to repair. The time
+    /// of that repair counts, so that both systems do the same work in every round.
+    async fn put(&self, from: &Path, to: &str) {
         match self {
-            System::MinFs { files, .. } => {
+            System::MinFs { files, data, .. } => {
                 let content = Content::open(from).await.unwrap();
                 let stored = files.put(content, to, &|_| ()).await.unwrap();
-                stored.under_replicated_blocks
+                if stored.under_replicated_blocks == 0 {
+                    return;
+                }
+                eprintln!("put {to}: waiting for the repair of a missing replica");
+                let blocks = files.client().locate(to).await.unwrap().blocks;
+                until(
+                    "each block has three replicas",
+                    Duration::from_secs(600),
+                    async || {
+                        let replicas = data.replicas();
+                        let is_complete =
+                            |id: u64| replicas.get(&id).is_some_and(|holders| holders.len() >= 3);
+                        blocks.iter().all(|block| is_complete(block.id)).then_some(())
+                    },
+                )
+                .await;
             }
             System::SeaweedFs(seaweed) => {
                 seaweed.put(to, fs::read(from).unwrap().into()).await;
-                0
             }
         }
     }
@@ -196,17 +213,15 @@ async fn compare(systems: &[System; 2], case: &Case) {
         fs::write(from.join(n.to_string()), content(n as u64, (case.size)(n))).unwrap();
     }
     let (mut puts, mut gets) = (Rounds::default(), Rounds::default());
-    let under_replicated = RefCell::new([[0; ROUNDS]; 2]);
     for round in 0..ROUNDS {
         for index in turns(round) {
             let system = &systems[index];
             let directory = format!("{TOP}/{}-{round}", case.name.replace([' ', ','], "-"));
             system.mkdir(&directory).await;
             let put = async |n: usize| {
-                let blocks = system
+                system
                     .put(&from.join(n.to_string()), &format!("{directory}/{n}"))
                     .await;
-                under_replicated.borrow_mut()[index][round] += blocks;
             };
             puts[index].push(table::round(case.count, case.at_once, || system.used(), put).await);
             // Files are read to an empty directory.
@@ -220,28 +235,6 @@ async fn compare(systems: &[System; 2], case: &Case) {
             gets[index].push(table::round(case.count, case.at_once, || system.used(), get).await);
         }
     }
-    for blocks in under_replicated.into_inner() {
-        check_replicas(case, blocks);
-    }
     table::row(&format!("put {}", case.name), &puts);
     table::row(&format!("get {}", case.name), &gets);
-}
-
-/// Prints a warning if any block lacked a replica when its put finished, and panics if that happened in most rounds.
-/// `blocks` holds the number of these blocks for each round.
-///
-/// A write skips a DataServer whose disk stalls for about a second, and leaves the third replica to repair. The shared
-/// disk can stall that long during a large put. MinFS writes less in such a round, so most rounds must be complete.
-fn check_replicas(case: &Case, blocks: [u64; ROUNDS]) {
-    let incomplete = blocks.iter().filter(|count| **count > 0).count();
-    if incomplete > 0 {
-        eprintln!(
-            "put {}: blocks with a missing replica, by round: {blocks:?}",
-            case.name
-        );
-    }
-    assert!(
-        incomplete <= ROUNDS / 2,
-        "most rounds did not write all replicas, so the comparison is not valid"
-    );
 }

@@ -194,7 +194,7 @@ def all_parts(full: bool) -> dict[str, Part]:
         "measurements": Part(
             "the unit tests that print sizes and times; only --full optimizes them",
             ignored(units, "packs_beside_files a_large_cluster_takes_seconds"),
-            ignored(units, "benchmark_the_state_hash bytes_of_200_000_files"),
+            ignored(units, "benchmark_the_state_hash"),
         ),
         "golden": Part(
             "writes the golden data into a temporary directory, and starts from them",

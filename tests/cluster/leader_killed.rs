@@ -1,5 +1,5 @@
-//! The leader is killed with SIGKILL under load, several times. A new leader exists within two seconds, no
-//! acknowledged change is lost, and writes continue through the other nodes.
+//! The leader is killed with SIGKILL under load, several times. Writes continue through the other nodes within two
+//! seconds, and no acknowledged change is lost. `faults/slow_disks.rs` tests what slow flushes add to that time.
 //!
 //! `MINFS_FAILOVERS=10` kills ten leaders. The default is three.
 
@@ -15,7 +15,11 @@ const CLIENTS: usize = 4;
 async fn no_acknowledged_change_is_lost_when_leaders_are_killed_under_load() {
     let _turn = turn();
     let failovers = std::env::var("MINFS_FAILOVERS").map_or(3, |count| count.parse().unwrap());
-    let mut cluster = Cluster::formed(Setup::default()).await;
+    let mut cluster = Cluster::formed(Setup {
+        in_memory: true,
+        ..Setup::default()
+    })
+    .await;
     let load = Load::start(&cluster, "/load", &cluster.all(), CLIENTS).await;
     let mut elections = Vec::new();
     let mut pauses = Vec::new();
@@ -27,9 +31,11 @@ async fn no_acknowledged_change_is_lost_when_leaders_are_killed_under_load() {
 
         let killed = Instant::now();
         cluster.kill(leader);
+        // The old leader may still have answered a request that began before this moment.
+        let dead = Instant::now();
         cluster.new_leader(&rest, term).await;
         let elected = killed.elapsed();
-        let writes = load.first_after(killed).await - killed;
+        let writes = load.first_after(dead).await - killed;
         load.goes_on_through(&rest, 10).await;
         println!("failover {round}: a new leader after {elected:.2?}, the first write after {writes:.2?}");
         elections.push(elected);
@@ -47,10 +53,10 @@ async fn no_acknowledged_change_is_lost_when_leaders_are_killed_under_load() {
         summary(&mut pauses),
     );
     done.is_seen_through(&cluster, &cluster.all()).await;
-    let slow: Vec<_> = elections.iter().filter(|elected| **elected > FAILOVER).collect();
+    let slow: Vec<_> = pauses.iter().filter(|pause| **pause > FAILOVER).collect();
     assert!(
         slow.is_empty(),
-        "elections took longer than {FAILOVER:?}: {slow:?}"
+        "writes waited longer than {FAILOVER:?}: {slow:?}"
     );
 }
 

@@ -17,7 +17,12 @@ fn alarms(log: &str) -> Vec<&str> {
 #[tokio::test]
 async fn a_normal_restart_logs_no_error_and_no_warning() {
     let _turn = shared_turn();
-    let mut cluster = Cluster::formed(Setup::default()).await;
+    // On a busy disk, the nodes would rightly warn of slow flushes.
+    let mut cluster = Cluster::formed(Setup {
+        in_memory: true,
+        ..Setup::default()
+    })
+    .await;
     let load = Load::start(&cluster, "/load", &cluster.all(), 2).await;
     load.goes_on(20).await;
     for _ in 0..2 {

@@ -40,6 +40,7 @@ async fn a_writer_writes_in_any_order_and_commits_all_or_nothing() {
     shutdown_commits_a_stream(&files).await;
     a_dropped_or_failed_writer_leaves_nothing(&files).await;
     a_conflict_is_an_error(&files).await;
+    readers_see_the_last_commit_of_concurrent_puts(&files).await;
     let in_turn = one_task_writes_more_files_than_there_are_permits(&files);
     tokio::time::timeout(EVENTUALLY, in_turn).await.unwrap();
 }
@@ -179,6 +180,24 @@ async fn a_dropped_or_failed_writer_leaves_nothing(files: &Files) {
     assert_eq!(refused.reason(), Some(Reason::QuotaExceeded));
     writer.commit().await.unwrap_err();
     assert!(is_missing(files, "/q/g").await);
+}
+
+async fn readers_see_the_last_commit_of_concurrent_puts(files: &Files) {
+    let contents = [5, 6, 7].map(|seed| content(seed, 4 * BLOCK));
+    let mut writers = Vec::new();
+    for bytes in &contents {
+        let mut writer = create(files, "/shared", Some(bytes.len())).await;
+        writer.write_all(bytes).await.unwrap();
+        writer.flush().await.unwrap();
+        writers.push(writer);
+    }
+    for bytes in [&contents[2], &contents[1]] {
+        writers.pop().unwrap().commit().await.unwrap();
+        assert!(read(files, "/shared").await == *bytes);
+    }
+    drop(writers);
+    writes_given_up().await;
+    assert!(read(files, "/shared").await == contents[1]);
 }
 
 async fn a_conflict_is_an_error(files: &Files) {

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use tempfile::TempDir;
 
 use crate::support::blocks::{DataServers, content, impatient};
-use crate::support::cluster::{Cluster, EVENTUALLY, shared_turn, turn};
+use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn, turn};
 use crate::support::minfs::{done, ended, got, minfs, put};
 use crate::support::wait::until;
 
@@ -59,8 +59,15 @@ async fn files_of_every_size_are_read_back_unchanged() {
 #[tokio::test]
 async fn fifty_concurrent_puts_spread_their_blocks_evenly_and_overwriting_leaves_no_blocks() {
     // Time matters here: a put avoids slow DataServers, and what it cannot abandon stays for the write lease.
+    // So the load must neither stall the disks nor cause an election, and no DataServer may be declared lost.
     let _turn = turn();
-    let cluster = Cluster::formed(impatient()).await;
+    let cluster = Cluster::formed(Setup {
+        in_memory: true,
+        election_timeout: "5s",
+        cluster: "{ heartbeat_timeout: 6s }",
+        ..impatient()
+    })
+    .await;
     let mut data = DataServers::started(&cluster, 4).await;
     let servers = cluster.servers();
     let sizes = [512 * KIB, 1, 0, BLOCK, 2 * BLOCK, BLOCK + 1, 64 * KIB, 10 * MIB];

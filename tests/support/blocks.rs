@@ -51,7 +51,10 @@ pub struct DataServers {
 impl DataServers {
     /// Allocates directories and ports for `count` DataServers that will report to `metaservers`. Starts no process.
     pub fn new(metaservers: String, count: usize) -> DataServers {
-        let dir = TempDir::new().unwrap();
+        DataServers::in_dir(TempDir::new().unwrap(), metaservers, count)
+    }
+
+    fn in_dir(dir: TempDir, metaservers: String, count: usize) -> DataServers {
         let servers = (0..count).map(|n| Server::new(dir.path(), n)).collect();
         DataServers {
             _dir: dir,
@@ -64,7 +67,8 @@ impl DataServers {
     /// Starts `count` DataServers. Waits until the leader counts all of them as alive.
     pub async fn started(cluster: &Cluster, count: usize) -> DataServers {
         until_newest_format(&cluster.any_client().await).await;
-        let mut all = DataServers::new(cluster.servers(), count);
+        let beside_the_cluster = TempDir::new_in(cluster.dir().parent().unwrap()).unwrap();
+        let mut all = DataServers::in_dir(beside_the_cluster, cluster.servers(), count);
         for n in 0..count {
             all.start(n);
         }

@@ -37,7 +37,7 @@ use super::wait::{until, until_newest_format};
 /// machine may be busy.
 pub const EVENTUALLY: Duration = Duration::from_secs(20);
 
-/// The documented time limit for the election of a new leader.
+/// The documented time limit for a failover.
 pub const FAILOVER: Duration = Duration::from_secs(2);
 
 /// How many lines of each log are printed when a test fails.
@@ -82,6 +82,19 @@ pub struct Setup {
     pub places: Vec<Place>,
     /// The names of the nodes. Without them, a node is called `meta-<port>`.
     pub names: Vec<&'static str>,
+    /// Whether the servers keep their data in memory, so that other users of the machine's disk cannot slow their flushes.
+    pub in_memory: bool,
+}
+
+impl Setup {
+    /// Creates a directory for the data of servers. A container may have too little shared memory, and then gets the disk.
+    fn new_dir(&self) -> TempDir {
+        let has_room = rustix::fs::statvfs("/dev/shm").is_ok_and(|it| it.f_bavail * it.f_frsize >= 2 << 30);
+        if self.in_memory && has_room {
+            return TempDir::new_in("/dev/shm").unwrap();
+        }
+        TempDir::new().unwrap()
+    }
 }
 
 /// A network namespace, and the addresses of the node in it.
@@ -116,6 +129,7 @@ impl Default for Setup {
             security: "{}".to_owned(),
             places: vec![],
             names: vec![],
+            in_memory: false,
         }
     }
 }
@@ -171,7 +185,7 @@ impl Cluster {
     /// Reserves ports, and creates a directory and a configuration. Starts no process. Must be called within a Tokio
     /// runtime.
     pub fn new(setup: Setup) -> Cluster {
-        let dir = TempDir::new().unwrap();
+        let dir = setup.new_dir();
         let nodes = (0..setup.nodes)
             .map(|n| Node::new(dir.path(), setup.places.get(n), setup.names.get(n)))
             .collect();

@@ -304,5 +304,9 @@ fn benchmark_the_state_hash() {
             "{count} creates, {batch} to an entry: {:.2} µs each without the hash, {:.2} µs with it",
             median[0], median[1]
         );
+        assert!(
+            median[1] < 2.0 * median[0],
+            "the hash costs more than all other work"
+        );
     }
 }

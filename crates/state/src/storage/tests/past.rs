@@ -681,3 +681,33 @@ fn renames_are_refused_by_the_rules_of_posix() {
         EntryKind::File { .. }
     ));
 }
+
+#[test]
+fn a_tree_of_any_size_is_moved_deleted_and_restored_by_changing_as_many_records() {
+    let changed_records = |files: usize| {
+        let dir = tempfile::tempdir().unwrap();
+        let mut storage = open(dir.path());
+        let format = encoding::FORMAT;
+        let mut ops = vec![UpkeepOp::RaiseFormat { format }.into(), mkdir("/a"), mkdir("/c")];
+        ops.extend((0..files).map(|n| touch(&format!("/a/{n}"))));
+        for op in ops {
+            apply_op(&mut storage, op).unwrap();
+        }
+        let steps = [
+            (rename("/a", "/b", Replace::No), Some("/b")),
+            (rename("/b", "/c", Replace::Exchange), Some("/c")),
+            (remove("/c", true), None),
+            (restore("/c", "/c"), Some("/c")),
+        ];
+        steps.map(|(op, place)| {
+            let before = dump(&storage);
+            apply_op(&mut storage, op).unwrap();
+            for top in ["/a", "/b", "/c"] {
+                let found = (0..files).filter_map(|n| find(&storage, &format!("{top}/{n}")));
+                assert_eq!(found.count(), if place == Some(top) { files } else { 0 }, "{top}");
+            }
+            differences(&before, &dump(&storage))
+        })
+    };
+    assert_eq!(changed_records(1), changed_records(200));
+}
