@@ -383,32 +383,3 @@ async fn a_restore_names_the_directories_above_it_that_get_no_quota() {
         );
     }
 }
-
-#[tokio::test]
-async fn a_listing_that_is_cut_short_among_later_names_loses_no_name() {
-    use minfs_client::tree::{Listing, Next};
-
-    let scene = TestEnv::new();
-    let client = connect(&scene.cluster.addr, Default::default()).await;
-    let create = |name: &str| create(&format!("/{name}"), Kind::File);
-    let names = ["000-old", "450-old", "899-old"];
-    client.change_all(names.map(create).into()).await.unwrap();
-    let then = client.at(client.last_change("/").await.unwrap());
-    client
-        .change_all((0..900).map(|n| create(&format!("{n:03}"))).collect())
-        .await
-        .unwrap();
-
-    let mut listing = Listing::new([Some((then, "/".into())), None], "", 10);
-    let mut found = Vec::new();
-    // The time grows, so that some waits are cut short and the listing still ends on every machine.
-    for micros in (0..).step_by(100) {
-        let deadline = std::time::Instant::now() + std::time::Duration::from_micros(micros);
-        match listing.next(Some(deadline)).await.unwrap() {
-            Next::Pair(pair) => found.push(pair.node().name.clone()),
-            Next::Late(_) => {}
-            Next::End => break,
-        }
-    }
-    assert_eq!(found, names);
-}

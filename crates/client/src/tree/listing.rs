@@ -135,8 +135,6 @@ struct Side {
     nodes: VecDeque<Node>,
     /// The server has sent all names that sort before this name. It is empty if the server did not report its position.
     next: String,
-    /// Whether the last page was empty, because none of its names existed at the listed moment.
-    is_skipping: bool,
 }
 
 impl Side {
@@ -161,10 +159,6 @@ impl Side {
             Some(page) => {
                 if let Some(last) = page.nodes.last() {
                     self.after.clone_from(&last.name);
-                }
-                self.is_skipping = page.nodes.is_empty() && !page.next.is_empty();
-                if self.is_skipping {
-                    self.after = just_before(&page.next).max(self.after.clone());
                 }
                 self.request = Some((pages, count + page.nodes.len()));
                 (self.nodes, self.next) = (page.nodes.into(), page.next);
@@ -204,7 +198,6 @@ impl Listing {
             after: after.to_owned(),
             nodes: VecDeque::new(),
             next: String::new(),
-            is_skipping: false,
         };
         let (then, now) = (side(then), side(now));
         Listing { then, now, batch }
@@ -242,19 +235,7 @@ impl Listing {
             if !reached.is_empty() && deadline.is_some_and(|deadline| Instant::now() > deadline) {
                 return Ok(Next::Late(just_before(reached)));
             }
-            // A run of empty pages can be long, and arrives in bursts. So the deadline also ends the wait for such a page.
-            let finds_nothing = [&*then, &*now]
-                .iter()
-                .all(|side| side.is_skipping || side.folder.is_none());
-            let read = futures::future::try_join(then.read(*batch), now.read(*batch));
-            if let Some(deadline) = deadline.filter(|_| finds_nothing) {
-                tokio::time::timeout_at(deadline.into(), read)
-                    .await
-                    .ok()
-                    .transpose()?;
-            } else {
-                read.await?;
-            }
+            futures::future::try_join(then.read(*batch), now.read(*batch)).await?;
         }
     }
 }

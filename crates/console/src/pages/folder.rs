@@ -185,8 +185,6 @@ async fn folder(visit: &Visit, place: &PageLocation, pair: &Pair) -> Result<Resp
     let order = Order::parse(params.get("sort"))?;
     let [existed, exists] = folder_sides(pair);
     let lookup = Lookup::at(visit, place).await?;
-    // Ask before the listing, because the MetaServer stays busy for a moment with a listing that is cut short.
-    let has_history = has_history(visit.client()).await?;
     let wanted = folded(filter);
     let matches = |pair: &Pair| {
         let is_unchanged = pair.since() == Since::Same && !is_folder(pair.node());
@@ -234,7 +232,7 @@ async fn folder(visit: &Visit, place: &PageLocation, pair: &Pair) -> Result<Resp
         notice: Notice::of(params, place),
         existed,
         exists,
-        has_history,
+        has_history: has_history(visit.client()).await?,
         summary: pair.now().map(summary).unwrap_or_default(),
         filter,
         only_changes,

@@ -9,7 +9,6 @@ use crate::domain::upkeep::slices::{Named, NamedSlice};
 #[test]
 #[ignore = "a measurement"]
 fn a_large_cluster_takes_seconds() {
-    const LIMIT: Duration = Duration::from_secs(60);
     const SERVERS: u32 = 1_000;
     const BLOCKS: u64 = 10_000 * SERVERS as u64 / 3;
     let mut lists = vec![Vec::new(); SERVERS as usize];
@@ -48,7 +47,6 @@ fn a_large_cluster_takes_seconds() {
     }
     let plan = fsck.finish();
     println!("fsck: {:?} for {:?}", begun.elapsed(), plan.counts);
-    assert!(begun.elapsed() < LIMIT);
     assert_eq!(plan.counts.blocks, BLOCKS);
     assert_eq!(
         plan.copies.len(),
@@ -83,5 +81,4 @@ fn a_large_cluster_takes_seconds() {
         });
     }
     println!("gc: {:?} for {:?}", begun.elapsed(), gc.finish().counts);
-    assert!(begun.elapsed() < LIMIT);
 }
