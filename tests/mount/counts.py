@@ -14,7 +14,7 @@ import urllib.request
 
 import programs
 from harness import PROGRAM, Mount, ask, check, differences, ended, local, main, minfs, opened, python, remote, run, sync
-from harness import long_check, session_of, until
+from harness import after_back_off, long_check, session_of, until
 
 # In seconds, as in crates/client/src/session/sender.rs.
 LINGER = 0.08
@@ -35,10 +35,10 @@ for _ in range(int(sys.argv[2])):
 def at_most(count, prepare, a, b, *, total, untimed):
     """`prepare` gets a new directory in both mounts, and returns work with `count` steps. The limits are entries for each step."""
     found = {}
+    minfs("mkdir", remote(a / "plain"), remote(a / "quota"))
+    minfs("quota", remote(a / "quota"), "--bytes", "10G", "--files", 1_000_000)
+    after_back_off(a)
     for name in ("plain", "quota"):
-        minfs("mkdir", remote(a / name))
-        if name == "quota":
-            minfs("quota", remote(a / name), "--bytes", "10G", "--files", 1_000_000)
         work = prepare(a / name, b / name)
         before = ask("log-index")
         began = time.monotonic()
@@ -80,6 +80,7 @@ def git_clone(a, b):
 def rewriting_a_small_file(a, b):
     def prepare(here, there):
         minfs("put", "-", remote(here / "f"))
+        after_back_off(here)
 
         def work():
             for n in range(FILES):

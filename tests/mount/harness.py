@@ -216,6 +216,21 @@ def session_of(point):
     return found[0] if found else None
 
 
+def cost(what, work):
+    before = ask(what)
+    work()
+    return ask(what) - before
+
+
+def warm(work):
+    until("it asks the servers nothing", lambda: cost("requests", work) == 0)
+
+
+def after_back_off(directory):
+    """Creating the directory has recalled the leases on its parent. Until they are granted again, each path costs requests."""
+    warm((directory / "missing").exists)
+
+
 def fill(directory, count=8):
     """Enough changes for a write lease."""
     directory.mkdir()

@@ -5,7 +5,6 @@ import fcntl
 import functools
 import os
 import random
-import shutil
 import stat
 import struct
 import time
@@ -13,7 +12,7 @@ from errno import EAGAIN, EDQUOT, EIO, ENOENT
 
 import programs
 from harness import BUSY, KIB, Mount, ask, check, fill, frozen, local, main, minfs, opened, refused, remote, s3, session_of
-from harness import PROGRAM, ended, python, run, sync, together, until, write_durably
+from harness import PROGRAM, after_back_off, cost, ended, python, run, sync, together, until, warm, write_durably
 
 
 def facts(root, *more):
@@ -23,16 +22,6 @@ def facts(root, *more):
         content = path.read_bytes() if stat.S_ISREG(has.st_mode) else path.is_symlink() and os.readlink(path)
         found[str(path.relative_to(root))] = (has.st_mode, content, *(getattr(has, f"st_{name}") for name in more))
     return found
-
-
-def cost(what, work):
-    before = ask(what)
-    work()
-    return ask(what) - before
-
-
-def warm(work):
-    until("it asks the servers nothing", lambda: cost("requests", work) == 0)
 
 
 @check
@@ -134,25 +123,22 @@ def queued_changes_give_what_the_servers_and_a_local_disk_give(a, b):
 
 @check
 def a_tree_is_sent_in_batches_and_read_in_batches(a, b):
-    def write():
-        shutil.rmtree(a / "tree", ignore_errors=True)
-        programs.source_tree(a / "tree", 100)
-
     model = local()
     programs.source_tree(model / "tree", 100)
-    # A back-off or a busy machine can keep a first lease away.
-    until("a tree takes fewer requests than files", lambda: cost("requests", write) < 100)
+    after_back_off(a)
+    assert cost("requests", lambda: programs.source_tree(a / "tree", 100)) < 100
     minfs("snapshot", "create", "at-once")
     assert facts(b / "tree") == facts(model / "tree")
     assert os.listdir(b / ".past/at-once/tree/d0/e4") == os.listdir(b / "tree/d0/e4")
-    with Mount("-o", "no_write_leases", remote(a)) as plain:
-        assert cost("requests", lambda: fill(plain.path / "plain", 10)) >= 20
 
     def read():
         with Mount(remote(a)) as cold:
             facts(cold.path / "tree")
 
-    until("neighbours are fetched together", lambda: cost("requests", read) < 100)
+    warm(lambda: facts(b / "tree"))
+    assert cost("requests", read) < 100, "neighbours are fetched together"
+    with Mount("-o", "no_write_leases", remote(a)) as plain:
+        assert cost("requests", lambda: fill(plain.path / "plain", 10)) >= 20
 
 
 @check
@@ -315,8 +301,8 @@ def a_copy_or_a_restore_of_the_past_waits_for_no_mount(a, b):
 @check
 def below_a_quota_changes_are_queued_and_two_mounts_fill_it_exactly(a, b):
     minfs("quota", remote(a), "--bytes", "1G", "--files", 10_000)
-    trees = iter(range(1000))
-    until("a tree takes fewer requests than files", lambda: cost("requests", lambda: fill(a / str(next(trees)), 50)) < 50)
+    after_back_off(a)
+    assert cost("requests", lambda: fill(a / "tree", 50)) < 50
 
     def until_full(directory, size, made):
         for n in range(1000):
