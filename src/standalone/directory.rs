@@ -24,6 +24,7 @@ use crate::storage::StateReader;
 pub(super) const CONFIG: &str = "config.yaml";
 pub(super) const CREDENTIALS: &str = "credentials";
 pub(super) const SECRET: &str = "security/secrets.key";
+pub(super) const SECRET_BYTES: usize = 32;
 pub(super) const IDENTITY: &str = "meta/raft/identity";
 pub(super) const DATA_SERVER_ID: &str = "blocks/id";
 const OWNING_CLUSTER: &str = "blocks/cluster";
@@ -344,7 +345,7 @@ impl Directory {
 
     /// Makes the secret that encrypts the keys of users, unless it exists.
     fn make_secret(&self) -> io::Result<()> {
-        self.store_secret(&rand::random::<[u8; 32]>())
+        self.store_secret(&rand::random::<[u8; SECRET_BYTES]>())
     }
 
     /// Stores a backup's `secrets.key` in a new directory. The server's CA is derived from this secret, so machines

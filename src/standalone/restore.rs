@@ -17,7 +17,7 @@ use minfs_client::Client;
 use minfs_client::files::{Files, TransferOptions};
 use minfs_daemon::durable;
 
-use super::directory::{Directory, RESTORING};
+use super::directory::{Directory, RESTORING, SECRET, SECRET_BYTES};
 use super::{Result, say};
 use crate::catalog;
 use crate::config::NodeSettings;
@@ -47,7 +47,7 @@ fn open(arguments: &ServerArguments, from: &str) -> Result<(BackupLocation, Opti
 }
 
 impl Restore {
-    /// Refuses to restore an encrypted site as plaintext, and returns the backup's `secrets.key` if it contains one.
+    /// Refuses to restore an encrypted site as plaintext, and returns the lost site's `secrets.key` if it is known.
     /// Call this before anything is written to the directories: a directory that is in use can neither become encrypted
     /// nor adopt another secret.
     pub async fn prepare(arguments: &ServerArguments, dirs: &[PathBuf]) -> Result<Option<Vec<u8>>> {
@@ -60,7 +60,34 @@ impl Restore {
             check_encryption(&place, &manifest, PLAIN_DISK).await?;
         }
         place.check_key(&manifest)?;
-        Ok(place.secret_of(&manifest)?)
+        let Some(file) = &arguments.secrets_key else {
+            let secret = place.secret_of(&manifest)?;
+            if secret.is_none() && dirs.len() > 1 {
+                say(
+                    "warning: the backup has no secrets.key, so the users need new keys and invitations. If you have a copy of that file, pass it with --secrets-key, or put it on all disks afterwards",
+                );
+            }
+            return Ok(secret);
+        };
+        let secret = fs::read(file).map_err(|error| durable::with_path(file, &error))?;
+        if secret.len() != SECRET_BYTES {
+            return Err(format!(
+                "{} is no secrets.key: it has {} bytes, and not {SECRET_BYTES}",
+                file.display(),
+                secret.len()
+            )
+            .into());
+        }
+        for dir in dirs {
+            if fs::read(minfs_daemon::at_rest::data_in(dir).join(SECRET)).is_ok_and(|own| own != secret) {
+                return Err(format!(
+                    "{} has another secrets.key already: restore into new directories",
+                    dir.display()
+                )
+                .into());
+            }
+        }
+        Ok(Some(secret))
     }
 
     /// Finds the backup, and checks that the directory is new or holds an unfinished restore of that backup. Returns

@@ -98,7 +98,10 @@ def kills_and_cuts(mbit, faults):
     follow += " --every 300ms"
     follower = start("follower", follow)
     with writes() as written:
-        for fault in dice.choices(["follower", "source", "link"], [3, 1, 2], k=faults):
+        for number, fault in enumerate(dice.choices(["follower", "source", "link"], [3, 1, 2], k=faults)):
+            # A slow link needs longer for a bundle than the time between two faults.
+            if number % 8 == 0:
+                catch_up()
             # The pauses choose the moment and the length of a fault.
             time.sleep(dice.uniform(0, 2.5))
             assert follower.poll() is None

@@ -290,12 +290,24 @@ class Outages(Case):
         self.assertIn(ordinary, far.points())
         self.assertTrue(far.read("/top") == site.tree("/top"))
 
+    def test_an_ordinary_prune_keeps_young_steps(self):
+        site = self.site()
+        far = Follower(self, site.options)
+        far.catch_up()
+        site.put("/erased", "text")
+        moment = far.catch_up()
+        site.minfs("rm", "--forever", "/erased")
+        site.minfs("backup", "create", "--with-content", far.vault)
+        site.minfs("backup", "prune", "--keep-last", "1", far.vault)
+        self.assertEqual(far.read("/", "--at", moment), {"erased": b"text"})
+
     def test_the_way_back_moves_only_what_changed_and_keeps_the_redundancy(self):
         def three_disks(*options):
             return self.site(servers.local_tree({}), servers.local_tree({}), *options)
 
         home, at_home = three_disks("--bucket", "top"), servers.local_tree({})
         home.minfs("erasure", "2+1", "--yes")
+        annas_key, secret = home.add_user("anna", "read /top"), home.data / "security/secrets.key"
         home.put("/top/old", os.urandom(3 * MIB))
         home.put("/top/small", os.urandom(100_000))
         far = Follower(self, home.options)
@@ -304,15 +316,19 @@ class Outages(Case):
         home.put("/top/unsent", "unsent")
         last = home.json("backup", "create", "--with-content", at_home)["name"]
         scheme = home.json("erasure")["scheme"]
-        home.kill()
 
         away = self.site("--restore", far.vault)
         away.put("/top/new", os.urandom(MIB))
         back = Follower(self, away.options, vault=at_home)
         back.catch_up()
         self.assertEqual(back.listed()["backups"][-1]["content"]["copied_bytes"], MIB)
+        # A late backup of the old site does not take the place of the far site's work.
+        home.minfs("backup", "create", "--with-content", at_home)
+        home.kill()
+        back.catch_up()
         back.kill()
-        again = three_disks("--restore", at_home)
+        again = three_disks("--restore", at_home, "--secrets-key", secret)
+        sites.client("s3", again.endpoint, annas_key).head_object(Bucket="top", Key="new")
         self.assertTrue(again.tree("/top") == away.tree("/top"))
         self.assertEqual(back.extract("/top/unsent", name=last).read_text(), "unsent")
         self.assertEqual(again.json("erasure")["scheme"], scheme)

@@ -94,6 +94,12 @@ pub(crate) fn last_of_rivals(manifests: &[Manifest]) -> Vec<[&Manifest; 3]> {
 }
 
 impl BackupLocation {
+    /// Returns whether the follower of `base` has followed a restored site even after the original made the backup `other`.
+    async fn has_outlasted(&self, base: &Manifest, other: &Manifest) -> Result<bool> {
+        Ok(is_later_epoch(&base.cluster, &other.cluster)
+            && self.status_of(base).await?.complete_until > Some(other.time))
+    }
+
     /// Chooses the backup to restore: the one called `name`, or else the newest one with undamaged metadata. If
     /// `needs_content` is set, only backups with content are considered.
     ///
@@ -122,6 +128,7 @@ impl BackupLocation {
                     )));
                 }
                 candidates.retain(|manifest| manifest.time <= wanted);
+                candidates.sort_by_key(|manifest| manifest.time);
             }
             // An ordinary backup may have been made while the steps after a follower's backup went on.
             let followed = candidates
@@ -145,10 +152,12 @@ impl BackupLocation {
                 .as_ref()
                 .map(|_| &manifest)
                 .or(followed.filter(|it| it.sequence < manifest.sequence));
-            if let Some(base) = base.filter(|base| name.is_none() && base.cluster == manifest.cluster) {
+            if let Some(base) = base.filter(|_| name.is_none())
+                && (base.cluster == manifest.cluster || self.has_outlasted(base, &manifest).await?)
+            {
                 let (last, damage) = self.last_step(base, self.wanted_time).await?;
                 newer.extend(damage.map(|why| format!("Newer steps exist, but {why}.")));
-                chosen = std::cmp::max_by_key(last, chosen, |it| it.log_index);
+                chosen = std::cmp::max_by_key(last, chosen, |it| (split(&it.cluster).1, it.log_index));
             }
             if self.wanted_time.is_some() {
                 newer.push(format!(

@@ -64,7 +64,23 @@ impl BackupLocation {
     /// # Errors
     /// Fails with [`Error::Place`] if the backup location cannot be read.
     pub fn outdated<'a>(&'a self, keep: &'a Keep) -> BoxFuture<'a, Result<Outdated>> {
-        self.outdated_at(keep, chrono::Utc::now())
+        Box::pin(async move {
+            let mut outdated = self.outdated_at(keep, chrono::Utc::now()).await?;
+            for name in outdated.names.clone() {
+                let base = match self.manifest(&name).await {
+                    Ok(base) if base.followed.is_some() => base,
+                    Err(error @ Error::Place { .. }) => return Err(error),
+                    Ok(_) | Err(_) => continue,
+                };
+                if self.status_of(&base).await?.is_kept() {
+                    outdated.names.retain(|other| *other != name);
+                    outdated.reasons.push(format!(
+                        "{name} stays: its steps are younger than the --keep of its follower"
+                    ));
+                }
+            }
+            Ok(outdated)
+        })
     }
 
     pub(crate) fn outdated_at<'a>(

@@ -337,7 +337,9 @@ async fn run(
     });
 
     let obey = async {
-        while let Some(DiskAssignment { label, files, .. }) = orders.recv().await {
+        while let Some(DiskAssignment { label, mut files, .. }) = orders.recv().await {
+            // The operator may be putting another secret on all disks for the next start.
+            files.remove(crate::standalone::directory::SECRET);
             siblings.send_replace(addresses(&label));
             // Store only the disk's label and the shared files, such as `config.yaml`, now. The other fields of the
             // `DiskAssignment` take effect at the child's next start.

@@ -321,9 +321,17 @@ fn open_known(
         .filter(|(name, _)| SHARED.contains(&name.as_str()))
     {
         let disks = seen.iter().filter(|it| it.label().is_some());
-        let copies = disks.filter_map(|it| read(&data_in(&it.path), name).ok()?);
+        let copies = Vec::from_iter(disks.filter_map(|it| read(&data_in(&it.path), name).ok()?));
+        if name == crate::standalone::directory::SECRET && copies.iter().any(|copy| *copy != copies[0]) {
+            say(&format!(
+                "warning: the disks have different copies of {name}, and all get the one that was in use. To replace it, put the new file on all disks"
+            ));
+        }
         // Prefer a copy that matches the recorded hash, so that a damaged copy does not replace the good ones.
-        match copies.min_by_key(|content| xxh3_64(content) != *digest) {
+        match copies
+            .into_iter()
+            .min_by_key(|content| xxh3_64(content) != *digest)
+        {
             Some(content) => drop(files.insert(name.clone(), content)),
             None if name == CREDENTIALS && !needs_credentials => {}
             None => return Err(format!("{name} is missing on all disks: put it back on one").into()),

@@ -159,10 +159,14 @@ impl BackupLocation {
             return Ok((base.clone(), None));
         };
         let mut names = Vec::from_iter(self.step_names(&base.name).await?.into_keys());
-        let last = names
-            .iter()
-            .rposition(|it| until.is_none() || time_of(&it.name) <= until);
-        names.truncate(last.map_or(0, |at| at + 1));
+        if until.is_some() {
+            // After a wrong clock, the times are not in order. The step that is closest to `until` counts.
+            let times = names.iter().map(|it| time_of(&it.name)).zip(1..);
+            let closest = times
+                .filter(|(time, _)| *time <= until && *time >= Some(base.time).min(until))
+                .max();
+            names.truncate(closest.map_or(0, |(_, count)| count));
+        }
         // Several steps can follow one state: after damage, the follower goes on from the last intact step.
         let mut reached = BTreeMap::<u64, (StepName, Head, u64)>::new();
         let mut damage = None;

@@ -117,6 +117,9 @@ pub struct ServerArguments {
     /// With --restore, take the last backup or step up to this time, such as 14:02 or 10m
     #[arg(long, value_name = "TIME", requires = "restore")]
     pub at: Option<String>,
+    /// Your copy of the lost site's secrets.key, with which the users' keys and invitations keep working after --restore
+    #[arg(long, value_name = "FILE", requires = "restore")]
+    pub secrets_key: Option<PathBuf>,
     /// The file with the key that decrypts the backup of --restore [default: MINFS_BACKUP_KEY_FILE]
     #[arg(long, value_name = "FILE", requires = "restore")]
     pub key_file: Option<PathBuf>,

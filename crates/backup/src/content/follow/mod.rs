@@ -56,6 +56,9 @@ pub struct FollowerStatus {
     pub complete_until: Option<DateTime<Utc>>,
     /// What keeps it from following.
     pub problem: Option<String>,
+    /// For how long after `complete_until` other prunes must keep the steps.
+    #[serde(default)]
+    keep_seconds: u64,
     /// The source's snapshot for the last step, and whether that step is still being copied.
     #[serde(skip)]
     hold: (String, bool),
@@ -65,6 +68,11 @@ impl FollowerStatus {
     /// How far the copy is behind, if there is one.
     pub fn lag(&self) -> Option<Duration> {
         (Utc::now() - self.complete_until?).abs().to_std().ok()
+    }
+
+    /// Whether the last steps are younger than the follower's `--keep`.
+    pub(crate) fn is_kept(&self) -> bool {
+        self.lag().unwrap_or_default().as_secs() < self.keep_seconds
     }
 
     fn report(&self) -> ReportFollowerRequest {
@@ -128,6 +136,9 @@ impl BackupLocation {
                     .status
                     .send_modify(|status| status.complete_until = last.complete_until);
             }
+            following
+                .status
+                .send_modify(|status| status.keep_seconds = following.keep.as_secs());
             let report = async {
                 let mut status = following.status.subscribe();
                 loop {
@@ -203,7 +214,13 @@ impl BackupLocation {
                 {
                     return Ok(());
                 }
-                let names = Vec::from_iter(self.outdated(&keep).await?.names.into_iter().filter(is_own));
+                let names = Vec::from_iter(
+                    self.outdated_at(&keep, Utc::now())
+                        .await?
+                        .names
+                        .into_iter()
+                        .filter(is_own),
+                );
                 for name in self.delete_all(files.client(), &names).await?.names {
                     log::info!("{name} and its steps have expired");
                 }
@@ -229,13 +246,18 @@ impl BackupLocation {
         else {
             return Ok(None);
         };
+        self.status_of(&base).await.map(Some)
+    }
+
+    /// Returns how far the follower has come with the steps after `base`.
+    pub(crate) async fn status_of(&self, base: &Manifest) -> Result<FollowerStatus> {
         let stored = self
-            .get(&status_object(&base))
+            .get(&status_object(base))
             .await?
             .and_then(|text| serde_json::from_slice(&text).ok());
-        Ok(stored.or(Some(FollowerStatus {
+        Ok(stored.unwrap_or(FollowerStatus {
             complete_until: Some(base.time),
             ..FollowerStatus::default()
-        })))
+        }))
     }
 }

@@ -31,7 +31,7 @@ const MAX_STEP_BYTES: usize = 32 << 20;
 const CHAIN_BYTES: (u64, u64) = (32 << 20, 256 << 20);
 
 /// A block that the source cannot deliver holds up the copy for this long. Then the copy goes on without it.
-const PATIENCE: Duration = Duration::from_secs(120);
+const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A backup that lacks blocks is made again after this time.
 const INCOMPLETE_FOR: Duration = Duration::from_secs(600);
