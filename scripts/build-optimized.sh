@@ -4,7 +4,7 @@
 #   scripts/build-optimized.sh     prints the directory with the programs, for MINFS_BIN_DIR
 #
 # It builds programs that count what they do, runs tests/cluster/training.rs with them, and builds them again with these
-# counts. That takes about forty minutes on two cores. A second run builds nothing if the programs have not changed.
+# counts. That takes about twice as long as a release build. A second run builds nothing if the programs have not changed.
 # LLVM_PROFDATA names llvm-profdata, where Rust does not come from rustup.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."

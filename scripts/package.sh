@@ -4,7 +4,7 @@
 #
 #   scripts/package.sh [--quick] [DIRECTORY]     writes minfs_VERSION_ARCHITECTURE.deb there [target/package]
 #
-# It runs scripts/build-optimized.sh, which takes about forty minutes on two cores. With --quick it packs the
+# It runs scripts/build-optimized.sh, which takes about twice as long as a release build. With --quick it packs the
 # release build, after bringing it up to date, and compresses less. With MINFS_BIN_DIR it packs the programs in that directory.
 set -euo pipefail
 root="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"

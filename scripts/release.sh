@@ -4,7 +4,7 @@
 #
 #   scripts/release.sh [DIRECTORY]     writes them there [target/artifacts], and prints their paths
 #
-# It runs scripts/build-optimized.sh once, which takes about forty minutes on two cores. With MINFS_BIN_DIR it packs the
+# It runs scripts/build-optimized.sh once, which takes about twice as long as a release build. With MINFS_BIN_DIR it packs the
 # programs in that directory. If the commit has a tag that begins with `v`, the tag and the changelog must name the version in
 # Cargo.toml, and all changes must be committed. Without such a tag, the files are only a trial.
 set -euo pipefail

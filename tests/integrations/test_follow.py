@@ -47,6 +47,7 @@ class Follower(servers.Servers):
         began = datetime.now(UTC)
 
         def is_complete():
+            assert self.process.poll() is None, f"the follower has ended with {self.process.returncode}"
             reached = self.listed().get("follower", {}).get("complete_until")
             return reached and datetime.fromisoformat(reached) > began
 

@@ -4,30 +4,14 @@
 //! block into all files that use it.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
-use super::local_tree::LocalTree;
+use super::local_tree::{Extraction, LocalTree};
 use super::{Damage, Job, Report};
 use crate::{BackupLocation, Error, Manifest, Result, blocking};
-
-/// The parameters of an extraction.
-#[derive(Clone, Debug)]
-pub struct Extraction {
-    /// The path of the file or directory in the backup.
-    pub path: String,
-    /// If set, `path` is extracted as it is in this snapshot within the backup.
-    pub snapshot: Option<String>,
-    /// The local destination. If this is an existing directory, a file is extracted into it. A directory needs a new
-    /// path or an empty directory.
-    pub to: PathBuf,
-    /// Whether to keep files that have unreadable blocks, with zeros in place of those blocks. Otherwise such files are
-    /// left out.
-    pub keeps_damaged: bool,
-}
 
 impl BackupLocation {
     /// Extracts a file or a tree from a backup with content.

@@ -18,7 +18,6 @@ use rustix::fs::{AtFlags, CWD, Mode, RenameFlags, Timespec, Timestamps, XattrFla
 use rustix::io::Errno;
 use tempfile::TempDir;
 
-use super::extract::Extraction;
 use super::read::Blocks;
 use crate::catalog::{Attributes, Catalog, Extent, Item, Kind};
 use crate::{Error, Result};
@@ -28,6 +27,21 @@ const ROOT: &str = "root";
 
 /// The prefix of the hidden directory's name.
 const HIDDEN: &str = ".minfs-extract-";
+
+/// The parameters of an extraction.
+#[derive(Clone, Debug)]
+pub struct Extraction {
+    /// The path of the file or directory in the backup.
+    pub path: String,
+    /// If set, `path` is extracted as it is in this snapshot within the backup.
+    pub snapshot: Option<String>,
+    /// The local destination. If this is an existing directory, a file is extracted into it. A directory needs a new
+    /// path or an empty directory.
+    pub to: PathBuf,
+    /// Whether to keep files that have unreadable blocks, with zeros in place of those blocks. Otherwise such files are
+    /// left out.
+    pub keeps_damaged: bool,
+}
 
 /// A file, directory or link that has been created locally.
 struct CreatedEntry {

@@ -62,10 +62,10 @@ use std::path::PathBuf;
 use serde::Serialize;
 
 pub use self::chain::{Step, Steps};
-pub use self::extract::Extraction;
 pub use self::follow::{FollowerStatus, Following, LAG_HELP};
 pub use self::hold::Hold;
 pub(crate) use self::lease::Lease;
+pub use self::local_tree::Extraction;
 use crate::catalog::NewCatalog;
 
 /// The version of the index and bundle formats, stored in [`ContentSummary::format`](crate::ContentSummary::format).

@@ -82,9 +82,12 @@ impl Follow {
             printable(&line),
         )?;
         tokio::select! {
-            ended = place.follow(&files, &job, &following) => match ended? {},
-            () = stop => Ok(Exit::Ok),
+                    ended = place.follow(&files, &job, &following) => match ended? {},
+                    () = stop => {
+        log::info!("a signal has stopped the follower");
+        Ok(Exit::Ok)
         }
+                }
     }
 }
 
