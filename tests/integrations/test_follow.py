@@ -291,7 +291,7 @@ class Outages(Case):
         self.assertIn(ordinary, far.points())
         self.assertTrue(far.read("/top") == site.tree("/top"))
 
-    def test_an_ordinary_prune_keeps_young_steps(self):
+    def test_an_ordinary_backup_neither_replaces_nor_hides_young_steps(self):
         site = self.site()
         far = Follower(self, site.options)
         far.catch_up()
@@ -301,6 +301,9 @@ class Outages(Case):
         site.minfs("backup", "create", "--with-content", far.vault)
         site.minfs("backup", "prune", "--keep-last", "1", far.vault)
         self.assertEqual(far.read("/", "--at", moment), {"erased": b"text"})
+        site.put("/later", "text")
+        far.catch_up()
+        self.assertTrue(far.steps()[-1].name.startswith(far.json("backup", "verify", far.vault)["name"]))
 
     def test_the_way_back_moves_only_what_changed_and_keeps_the_redundancy(self):
         def three_disks(*options):

@@ -100,6 +100,37 @@ impl BackupLocation {
             && self.status_of(base).await?.complete_until > Some(other.time))
     }
 
+    /// Returns the last step that is newer than the backup `newest`, or else that backup. The steps after one of the
+    /// `earlier` backups may have gone on beside it. Also returns the damage that makes later steps unusable.
+    ///
+    /// # Errors
+    /// Fails if the backup location cannot be read, or if the key is missing or wrong.
+    pub async fn with_later_steps(
+        &self,
+        newest: &Manifest,
+        earlier: &[&Manifest],
+    ) -> Result<(Manifest, Option<Error>)> {
+        let followed = earlier
+            .iter()
+            .copied()
+            .chain([newest])
+            .rfind(|it| it.followed.is_some());
+        let Some(base) = followed else {
+            return Ok((newest.clone(), None));
+        };
+        if base.cluster != newest.cluster && !self.has_outlasted(base, newest).await? {
+            return Ok((newest.clone(), None));
+        }
+        let (last, damage) = self.last_step(base, self.wanted_time).await?;
+        if damage.is_some() {
+            self.report_damage(base).await;
+        }
+        Ok((
+            std::cmp::max_by_key(last, newest.clone(), |it| (split(&it.cluster).1, it.log_index)),
+            damage,
+        ))
+    }
+
     /// Chooses the backup to restore: the one called `name`, or else the newest one with undamaged metadata. If
     /// `needs_content` is set, only backups with content are considered.
     ///
@@ -130,11 +161,6 @@ impl BackupLocation {
                 candidates.retain(|manifest| manifest.time <= wanted);
                 candidates.sort_by_key(|manifest| manifest.time);
             }
-            // An ordinary backup may have been made while the steps after a follower's backup went on.
-            let followed = candidates
-                .iter()
-                .rfind(|manifest| manifest.followed.is_some())
-                .copied();
             // The last remaining candidate is not verified here. If it is damaged too, the restore reports that.
             while let [_, .., newest] = candidates[..]
                 && let Err(error @ Error::Damaged { .. }) = self.verify_metadata(newest).await
@@ -146,19 +172,11 @@ impl BackupLocation {
                 Some(newest) => newest.clone(),
                 None => self.find(name.clone(), needs_content).await?,
             };
-            let mut chosen = manifest.clone();
-            let base = manifest
-                .followed
-                .as_ref()
-                .map(|_| &manifest)
-                .or(followed.filter(|it| it.sequence < manifest.sequence));
-            if let Some(base) = base.filter(|_| name.is_none())
-                && (base.cluster == manifest.cluster || self.has_outlasted(base, &manifest).await?)
-            {
-                let (last, damage) = self.last_step(base, self.wanted_time).await?;
-                newer.extend(damage.map(|why| format!("Newer steps exist, but {why}.")));
-                chosen = std::cmp::max_by_key(last, chosen, |it| (split(&it.cluster).1, it.log_index));
-            }
+            let (chosen, damage) = match name {
+                Some(_) => (manifest.clone(), None),
+                None => self.with_later_steps(&manifest, &candidates).await?,
+            };
+            newer.extend(damage.map(|why| format!("Newer steps exist, but {why}.")));
             if self.wanted_time.is_some() {
                 newer.push(format!(
                     "It has the state of {}.",
@@ -189,7 +207,7 @@ impl BackupLocation {
                 },
             ));
             let manifests: Vec<_> = readable.filter(|it| it.is_intact()).cloned().collect();
-            newer.extend(rival_of(&manifest.cluster, &manifests).filter(|_| name.is_none()).map(|rival| {
+            newer.extend(rival_of(&chosen.cluster, &manifests).filter(|_| name.is_none()).map(|rival| {
                 format!(
                     "Two clusters write to this place, and one may be a rehearsal. The newest backup of the other one is {}.",
                     rival.name

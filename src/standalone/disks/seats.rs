@@ -42,7 +42,7 @@ const ALONE_AFTER: Duration = Duration::from_secs(3);
 /// How long startup waits without any progress before it gives up or warns.
 const PATIENCE: Duration = Duration::from_secs(12);
 
-/// How long startup waits for a leader while every disk works. An election can take long on a busy machine.
+/// How long startup waits for a leader while enough disks work. An election can take long on a busy machine.
 const SLOW_ELECTION: Duration = Duration::from_secs(45);
 
 /// The keys under which this module reports problems to the operator.
@@ -80,7 +80,13 @@ pub(super) async fn until_ready(shared: &Shared) -> Result<()> {
                 say(&format!("warning: {lacks}"));
                 break;
             }
-            if !all_disks_run(&state) || last.1.elapsed() > SLOW_ELECTION {
+            let running = state
+                .slots
+                .iter()
+                .filter(|slot| matches!(slot.status, Status::Running { .. }))
+                .count();
+            let has_majority = all_disks_run(&state) || running >= 2 && running + 1 >= state.set.disks.len();
+            if !has_majority || last.1.elapsed() > SLOW_ELECTION {
                 return Err(why_no_leader(&state));
             }
         }

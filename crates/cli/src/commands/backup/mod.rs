@@ -180,7 +180,17 @@ impl Backups<'_> {
         share: Option<f64>,
     ) -> Result<Exit, Failure> {
         let (place, name) = self.open(backup).await?;
+        let others = if name.is_none() {
+            place.manifests().await?
+        } else {
+            Vec::new()
+        };
         let manifest = place.find(name, share.is_some()).await?;
+        // The last step needs all earlier ones, so verifying it verifies them too.
+        let (manifest, damage) = place
+            .with_later_steps(&manifest, &Vec::from_iter(&others))
+            .await?;
+        damage.map_or(Ok(()), Err)?;
         if manifest.content.is_none() {
             place.verify(&manifest).await?;
             return Ok(outcome(
@@ -192,16 +202,9 @@ impl Backups<'_> {
             ));
         }
         let progress = Progress::new(out);
-        // The last step needs all earlier ones, so verifying it verifies them too.
-        let (manifest, damage) = place.last_step(&manifest, None).await?;
-        let verified = match damage {
-            Some(damage) => Err(damage),
-            None => {
-                place
-                    .verify_content(&manifest, share.unwrap_or(0.0), &self.job(&progress))
-                    .await
-            }
-        };
+        let verified = place
+            .verify_content(&manifest, share.unwrap_or(0.0), &self.job(&progress))
+            .await;
         if matches!(verified, Err(minfs_backup::Error::Damaged { .. }))
             || verified.as_ref().is_ok_and(|it| !it.damage.is_empty())
         {
