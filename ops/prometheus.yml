@@ -24,8 +24,3 @@ scrape_configs:
     static_configs:
       - targets: ["localhost:12000"]
         labels: { cluster: main }
-  # At a second site, which runs `minfs backup follow`, use this job.
-  # - job_name: minfs-follow
-  #   static_configs:
-  #     - targets: ["localhost:9190"]
-  #       labels: { cluster: main }

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use minfs_backup::Keep;
 use minfs_daemon::values::{any_duration, check_unambiguous};
 
-use crate::shared::options::Bandwidth;
+use crate::shared::options::{Bandwidth, duration};
 
 /// Make, verify and prune backups, and get files back from them
 ///
@@ -47,7 +47,7 @@ pub(crate) enum BackupCommand {
         #[arg(value_name = "LOCATION")]
         place: Option<String>,
     },
-    Follow(super::follow::Follow),
+    Follow(Follow),
     /// List the backups, the oldest first
     List {
         /// The backup location: a directory or s3://bucket/path [default: backup.to of the cluster]
@@ -119,6 +119,29 @@ pub(crate) enum BackupCommand {
     },
 }
 
+/// Keep a backup a few seconds behind the cluster, until you stop the command
+///
+/// Run this at a second site, as a user with the right `backup`. After a first whole backup, the command stores each
+/// change as a step. `backup extract --at` and `server --restore --at` go back to any step. The command continues by
+/// itself after an interruption.
+#[derive(Debug, Args)]
+pub(crate) struct Follow {
+    /// Keep each step for at least this long
+    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = age)]
+    pub keep: Duration,
+    /// The time between two steps
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration)]
+    pub every: Duration,
+    /// Serve /metrics and /ready at this address, such as localhost:9190
+    #[arg(long, value_name = "ADDRESS")]
+    pub monitoring: Option<String>,
+    #[command(flatten)]
+    pub bandwidth: Bandwidth,
+    /// The backup location: a directory or s3://bucket/path
+    #[arg(value_name = "LOCATION")]
+    pub place: String,
+}
+
 impl BackupCommand {
     /// Whether the command runs until it is stopped.
     pub(crate) fn is_service(&self) -> bool {
@@ -172,7 +195,7 @@ impl From<Rules> for Keep {
     }
 }
 
-pub(super) fn age(text: &str) -> Result<Duration, String> {
+fn age(text: &str) -> Result<Duration, String> {
     check_unambiguous(text)?;
     any_duration(text)
 }

@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use clap::Args;
 use futures::future::BoxFuture;
 use minfs_backup::{FollowerStatus, Following, Job, LAG_HELP};
 use minfs_daemon::metrics::prometheus_client::metrics::gauge::ConstGauge;
@@ -11,37 +10,13 @@ use minfs_daemon::monitoring::{self, Monitored};
 use serde_json::json;
 use tokio::sync::watch;
 
-use super::arguments::age;
+use super::arguments::Follow;
 use super::{Backups, JOBS, mount_record};
 use crate::shared::failure::{Exit, Failure};
-use crate::shared::options::{Bandwidth, duration};
 use crate::shared::output::{Output, printable};
 use crate::shared::{content, frontend};
 
 const MONITORING_PORT: u16 = 9190;
-
-/// Keep a backup a few seconds behind the cluster, until you stop the command
-///
-/// Run this at a second site, as a user with the right `backup`. After a first whole backup, the command stores each
-/// change as a step. `backup extract --at` and `server --restore --at` go back to any step. The command continues by
-/// itself after an interruption.
-#[derive(Debug, Args)]
-pub(crate) struct Follow {
-    /// Keep each step for at least this long
-    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = age)]
-    keep: Duration,
-    /// The time between two steps
-    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration)]
-    every: Duration,
-    /// Serve /metrics and /ready at this address, such as localhost:9190
-    #[arg(long, value_name = "ADDRESS")]
-    monitoring: Option<String>,
-    #[command(flatten)]
-    bandwidth: Bandwidth,
-    /// The backup location: a directory or s3://bucket/path
-    #[arg(value_name = "LOCATION")]
-    place: String,
-}
 
 impl Follow {
     pub(super) async fn run(self, backups: &Backups<'_>, out: &mut Output) -> Result<Exit, Failure> {
