@@ -1,6 +1,7 @@
 """The limits of docs/reference/limits.md: each can be reached, also together with others, and one more is refused."""
 
 import errno
+import functools
 import json
 import os
 import re
@@ -22,6 +23,17 @@ DATA, HEADERS, SETTINGS, WINDOW_UPDATE = 0, 1, 4, 8
 END_STREAM, END_HEADERS = 1, 4
 
 
+@functools.cache
+def patient_site():
+    """On a busy machine, an unoptimized server would reach the time limit of a request before the limit on its size."""
+    site = sites.Server()
+    site.kill()
+    config = site.data / "config.yaml"
+    config.write_text(config.read_text().replace("server: {", "server: { request_timeout: 80s,"))
+    site.start()
+    return site
+
+
 def protoc(option, data):
     return subprocess.run(["protoc", option, f"-I{PROTO.parent}", PROTO], input=data, stdout=subprocess.PIPE, check=True).stdout
 
@@ -34,7 +46,7 @@ def call(name, text):
     """The first message of the response in the text format of protobuf, or the status of a call that fails."""
     message = encoded(name, text)
     curl = ["curl", "-s", "--http2-prior-knowledge", "--noproxy", "*", "-D", "/dev/stderr", "--data-binary", "@-", "-m", "90"]
-    curl += ["-H", "content-type: application/grpc", f"http://{servers.standalone().said['minfs']}/minfs.v1.FileSystem/{name}"]
+    curl += ["-H", "content-type: application/grpc", f"http://{patient_site().said['minfs']}/minfs.v1.FileSystem/{name}"]
     done = subprocess.run(curl, input=b"\0" + len(message).to_bytes(4) + message, capture_output=True, check=False)
     headers = dict(re.findall(r"([\w-]+): (.*)\r", done.stderr.decode()))
     if headers.get("grpc-status") != "0":
@@ -85,7 +97,7 @@ def frame(kind, flags, stream, payload=b""):
 
 def accepted_watches(count):
     """Opens watches on one connection, each after the response to the one before, and counts those that stay open."""
-    host, port = servers.standalone().said["minfs"].split(":")
+    host, port = patient_site().said["minfs"].split(":")
     fields = {":method": "POST", ":scheme": "http", ":path": "/minfs.v1.FileSystem/Watch", "content-type": "application/grpc"}
     head = "".join(f"\0{len(name):c}{name}{len(value):c}{value}" for name, value in fields.items()).encode()
     message, accepted = encoded("Watch", target("/")), 0
@@ -120,7 +132,7 @@ class Limits(unittest.TestCase):
 
 class Files(Limits):
     def setUp(self):
-        self.site = servers.standalone()
+        self.site = patient_site()
 
     def test_names_and_files(self):
         def attributes(count, size):
