@@ -10,31 +10,30 @@ It starts `minfs server` from MINFS_BIN_DIR, or the debug build. It needs root, 
 
 import argparse
 import sys
-import time
-import traceback
+from functools import partial
 from pathlib import Path
 
 sys.path.append(str(Path.home() / ".cache/minfs/s3"))
+sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
 
 import chance  # noqa: E402
 from doors import Site  # noqa: E402
+from functions import all_pass  # noqa: E402
 from walk import SHORT, WALKS  # noqa: E402
 from world import World  # noqa: E402
 
 
-def passes(world, again, run, *arguments):
-    """`again`: the arguments that repeat it."""
-    began, title = time.monotonic(), f"{world.name} ({', '.join(world.features) or 'no features'})"
+def compare(new_world, run, *arguments):
+    world = new_world()
+    features = ", ".join(world.features) or "no features"
     try:
         run(world, *arguments)
         world.check(everything=True)
-    except Exception:
-        print(f"FAILED {title}", *(f"{number:4} {step}" for number, step in enumerate(world.steps, 1)), sep="\n")
-        print(f"{traceback.format_exc()}To repeat it: python3 tests/crossings/main.py {again}\n", flush=True)
-        return False
+    except Exception as error:
+        error.add_note("\n".join([features, *(f"{number:4} {step}" for number, step in enumerate(world.steps, 1))]))
+        raise
     world.end()
-    print(f"ok {title}: {len(world.steps)} steps in {time.monotonic() - began:.1f} s", flush=True)
-    return True
+    return f"{len(world.steps)} steps with {features}"
 
 
 def main():
@@ -45,15 +44,16 @@ def main():
     parser.add_argument("--operations", type=int, default=10, help="for each seed")
     parser.add_argument("--encrypted", action="store_true", help="the server has an encrypted disk, and requires that")
     arguments = parser.parse_args()
-    site, results = Site(arguments.encrypted), []
+    site = Site(arguments.encrypted)
+    # The name of each test is the arguments that repeat it.
+    tests = {}
     for name in arguments.walks:
         walk, features = WALKS[name]
-        results.append(passes(World(site, f"walk-{name}", features), f"--walks {name} --seeds 0", walk))
+        tests[f"--walks {name} --seeds 0"] = partial(compare, partial(World, site, f"walk-{name}", features), walk)
     for seed in range(arguments.seed, arguments.seed + arguments.seeds):
         again = f"--walks --seed {seed} --seeds 1 --operations {arguments.operations}"
-        results.append(passes(chance.world_of(site, seed), again, chance.run, arguments.operations))
-    print(f"{results.count(True)} of {len(results)} passed")
-    if not all(results):
+        tests[again] = partial(compare, partial(chance.world_of, site, seed), chance.run, arguments.operations)
+    if not all_pass(tests):
         print("--- the end of the server's log", *site.log().splitlines()[-15:], sep="\n")
         sys.exit(1)
 

@@ -19,10 +19,11 @@ import threading
 import time
 import urllib.error
 import urllib.request
-from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
+from functions import all_pass  # noqa: E402
 from wait import until  # noqa: E402
 
 NEAR, FAR = "10.66.0.1", "10.66.0.2"
@@ -226,13 +227,10 @@ def main(tests, at_once):
     path = f"{programs}:{os.environ['PATH']}"
     environment = inherited | KEYS | {"PATH": path, "MINFS_IN_NAMESPACE": "1", "MINFS_SERVER": "localhost:9090"}
 
-    def passes(name):
+    def in_namespaces(name):
         command = ["unshare", "--net", "--mount", sys.executable, "-u", os.path.abspath(sys.argv[0]), programs, name]
-        began = time.monotonic()
         done = subprocess.run(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False)
-        verdict = "FAILED" if done.returncode else "ok"
-        print(f"{done.stdout.decode(errors='replace')}{verdict}: {name}, {time.monotonic() - began:.0f} s", flush=True)
-        return done.returncode == 0
+        print(done.stdout.decode(errors="replace"), end="", flush=True)
+        assert done.returncode == 0, "its output is above"
 
-    with ThreadPoolExecutor(at_once) as pool:
-        return sys.exit(not all(list(pool.map(passes, names))))
+    return sys.exit(not all_pass({name: partial(in_namespaces, name) for name in names}, at_once))

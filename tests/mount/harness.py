@@ -15,11 +15,12 @@ import subprocess
 import sys
 import threading
 import time
-import traceback
+import unittest
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
 import wait  # noqa: E402
+from functions import all_pass  # noqa: E402
 
 PROGRAM = os.environ["PROGRAM"]
 WORK = Path(os.environ["WORK"])
@@ -39,7 +40,7 @@ numbers = itertools.count()
 until = functools.partial(wait.until, seconds=EVENTUALLY)
 
 
-class Skipped(Exception):
+class Skipped(unittest.SkipTest):
     """This machine cannot run the check. In CI that is a failure."""
 
 
@@ -302,20 +303,13 @@ class Mount:
 
 
 def run_check(function, mounts):
-    """Returns whether it passed, or None if it was skipped. What the function returns is printed: its counts."""
-    name, began = function.__name__, time.monotonic()
+    directory = function.__name__.replace("_", "-")[:60].strip("-")
+    minfs("mkdir", f"/{directory}")
     try:
-        directory = name.replace("_", "-")[:60].strip("-")
-        minfs("mkdir", f"/{directory}")
-        counts = function(*(mount.path / directory for mount in mounts))
+        return function(*(mount.path / directory for mount in mounts))
     except Skipped as why:
-        ask(f"skip {name}: {why}")
-        return None
-    except Exception:
-        print(f"FAILED {name}\n{traceback.format_exc()}")
-        return False
-    print(f"ok {name} ({time.monotonic() - began:.1f} s)" + (f": {counts}" if counts else ""))
-    return True
+        ask(f"skip {function.__name__}: {why}")
+        raise
 
 
 def end_with(parent):
@@ -338,11 +332,10 @@ def main(*arguments):
         ask("skip MINFS_MOUNT_ONLY names none of its checks")
         return
     with Mount(*arguments) as first, Mount(*arguments) as second:
-        passed = [run_check(one, [first, second]) for one in chosen]
+        passed = all_pass({one.__name__: functools.partial(run_check, one, [first, second]) for one in chosen})
         alive = [mount.process.poll() is None for mount in (first, second)]
-    print(f"{passed.count(True)} of {len(passed)} passed")
     name_left_out()
-    if False in passed + alive:
+    if not (passed and all(alive)):
         for log in sorted(WORK.glob("*.log")):
             print(f"--- the end of {log.name}", *log.read_text(errors="replace").splitlines()[-15:], sep="\n")
         sys.exit(1)

@@ -1,7 +1,7 @@
 """What S3 programs expect of a gateway, tried with boto3.
 
 Usage: behaviour.py ENDPOINT [NAME...]. The key is in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Each function whose name
-begins with `test_` gets a bucket of its own. The exit code is the number of tests that fail.
+begins with `test_` gets a bucket of its own.
 """
 
 import base64
@@ -11,16 +11,20 @@ import http.client
 import io
 import os
 import sys
-import traceback
 import urllib.error
 import urllib.request
 import uuid
 import zlib
+from functools import partial
+from pathlib import Path
 
 import boto3
 from boto3.s3.transfer import TransferConfig
 from botocore.config import Config
 from botocore.exceptions import ClientError
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
+from functions import all_pass  # noqa: E402
 
 ENDPOINT = sys.argv[1]
 MIB = 1 << 20
@@ -695,26 +699,17 @@ def test_payloads_are_signed_in_every_way(bucket):
         assert one.get_object(Bucket=bucket, Key="k")["Body"].read() == body, config
 
 
-def run(name, test):
+def in_new_bucket(test):
     bucket = f"test-{uuid.uuid4().hex[:12]}"
-    try:
-        S3.create_bucket(Bucket=bucket)
-        test(bucket)
-        return None
-    except Exception:  # every failure is reported, and the others still run
-        return f"{name}:\n{traceback.format_exc()}"
+    S3.create_bucket(Bucket=bucket)
+    test(bucket)
 
 
 def main(names):
     wanted = sys.argv[2:]
     tests = {name: test for name, test in names.items() if name.startswith("test_")}
     tests = {name: test for name, test in tests.items() if not wanted or any(part in name for part in wanted)}
-    with concurrent.futures.ThreadPoolExecutor(4) as pool:
-        results = pool.map(lambda item: run(*item), tests.items())
-        failures = [failure for failure in results if failure]
-    print("\n".join(failures))
-    print(f"{len(tests) - len(failures)} of {len(tests)} tests pass")
-    sys.exit(min(len(failures), 100))
+    sys.exit(not all_pass({name: partial(in_new_bucket, test) for name, test in tests.items()}, at_once=4))
 
 
 if __name__ == "__main__":

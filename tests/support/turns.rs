@@ -5,6 +5,7 @@
 
 use std::num::NonZero;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 static TURNS: Mutex<Turns> = Mutex::new(Turns {
     is_taken_alone: false,
@@ -20,16 +21,19 @@ struct Turns {
 }
 
 /// A test's permission to run. The test must keep this guard until it ends.
-pub enum Turn {
-    Alone,
-    Shared,
+pub struct Turn {
+    began: Instant,
 }
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        match self {
-            Turn::Alone => turns().is_taken_alone = false,
-            Turn::Shared => turns().sharing -= 1,
+        // With `--show-output`, this shows which tests make a run long.
+        println!("the test took {} s", self.began.elapsed().as_secs());
+        let mut turns = turns();
+        if turns.is_taken_alone {
+            turns.is_taken_alone = false;
+        } else {
+            turns.sharing -= 1;
         }
         TURN_ENDED.notify_all();
     }
@@ -44,7 +48,9 @@ fn turns() -> MutexGuard<'static, Turns> {
 pub fn turn() -> Turn {
     let is_busy = |turns: &mut Turns| turns.is_taken_alone || turns.sharing + turns.waiting_to_share > 0;
     TURN_ENDED.wait_while(turns(), is_busy).unwrap().is_taken_alone = true;
-    Turn::Alone
+    Turn {
+        began: Instant::now(),
+    }
 }
 
 /// Waits until the calling test can run beside others. Tests that call this function must not measure time.
@@ -56,5 +62,7 @@ pub fn shared_turn() -> Turn {
     let mut turns = TURN_ENDED.wait_while(turns(), is_busy).unwrap();
     turns.waiting_to_share -= 1;
     turns.sharing += 1;
-    Turn::Shared
+    Turn {
+        began: Instant::now(),
+    }
 }
