@@ -49,6 +49,11 @@ def walk_files(world):
                 files.delete(world, site.s3, other)
     for door in each("restore"):
         moment = restores.snapshot(world, door)
+        # A put keeps these attributes, so a restore that left them alone would pass unnoticed.
+        with world.unchecked():
+            files.set_attribute(world, site.mount, path, "user.one", None)
+            files.chown(world, site.mount, path, 5002, 6002)
+            files.chmod(world, site.mount, path, 0o604)
         files.put(world, site.s3, path, chance=0)
         restores.restore(world, door, path, moment, deletes=True)
         restores.delete_and_undo(world, door, path)
@@ -64,6 +69,8 @@ def walk_folders(world):
     for number, door in enumerate(world.doors("rename")[1:]):
         full_file(world, f"{folder}/a.html")
         files.rename(world, door, folder, folder := f"{first}/d{number}")
+    for number, door in enumerate(world.doors("copy")):
+        files.copy(world, door, f"{folder}/a.html", f"{folder}/copy{number}.html")
     for number, door in enumerate(world.doors("overwrite")):
         if not isinstance(door, S3):
             files.make_folder(world, door, f"{folder}/new{number}")

@@ -1,5 +1,6 @@
 """What copies, restores and backups keep, and what a restore says beforehand. tests/crossings/ has the random operations."""
 
+import datetime
 import json
 import os
 import struct
@@ -62,10 +63,16 @@ class Restores(unittest.TestCase):
     def test_a_backup_keeps_all_that_files_and_buckets_carry(self):
         site, bucket, place = self.start("--bucket", "files"), {"Bucket": "vault"}, servers.local_tree({})
         make(sites.mount(self, site) / "files/a")
+        site.s3.put_object(Bucket="files", Key="owned", Body=b"content")
+        site.minfs("chown", "5000:6000", "/files/owned")
+        site.minfs("chmod", "604", "/files/owned")
         s3, key = site.s3, bucket | {"Key": "a"}
         s3.create_bucket(**bucket, ObjectLockEnabledForBucket=True)
         s3.put_object(**key, Body=b"content", ContentType="image/png", Metadata={"by": "anna"}, Tagging="a=b", ACL="public-read",
-                      ChecksumAlgorithm="SHA256", ObjectLockLegalHoldStatus="ON")
+                      ChecksumAlgorithm="SHA256", ObjectLockLegalHoldStatus="ON", ObjectLockMode="GOVERNANCE",
+                      ObjectLockRetainUntilDate=datetime.datetime.now(datetime.UTC) + datetime.timedelta(days=1))
+        s3.put_bucket_acl(**bucket, ACL="public-read")
+        s3.put_bucket_ownership_controls(**bucket, OwnershipControls={"Rules": [{"ObjectOwnership": "BucketOwnerPreferred"}]})
         protect(s3, "vault")
         rule = {"Status": "Enabled", "Filter": {"Prefix": "tmp/"}, "Expiration": {"Days": 7}}
         s3.put_bucket_lifecycle_configuration(**bucket, LifecycleConfiguration={"Rules": [rule]})
@@ -76,14 +83,53 @@ class Restores(unittest.TestCase):
         def answers(s3):
             found = [s3.head_object(**key, ChecksumMode="ENABLED"), s3.get_object_acl(**key), s3.get_object_tagging(**key)]
             found += [s3.get_public_access_block(**bucket), s3.get_object_legal_hold(**key)]
-            settings = ["policy", "acl", "versioning", "lifecycle_configuration", "cors", "tagging"]
+            settings = ["policy", "acl", "ownership_controls", "versioning", "lifecycle_configuration", "cors", "tagging"]
             found += [getattr(s3, f"get_bucket_{name}")(**bucket) for name in settings]
             return [answer | {"ResponseMetadata": None} for answer in found]
 
         site.minfs("backup", "create", "--with-content", place)
         restored = self.start("--restore", place)
         self.assertEqual(answers(restored.s3), answers(s3))
-        self.assertEqual(attributes(sites.mount(self, restored) / "files/a"), ATTRIBUTES)
+        top = sites.mount(self, restored) / "files"
+        self.assertEqual(attributes(top / "a"), ATTRIBUTES)
+        owned = (top / "owned").stat()
+        self.assertEqual((owned.st_uid, owned.st_gid, owned.st_mode & 0o7777), (5000, 6000, 0o604))
+
+    def test_the_acl_of_a_bucket_survives_a_rename_and_a_restore_but_no_copy(self):
+        site = self.start("--bucket", "first")
+        s3 = site.s3
+
+        def is_public(bucket):
+            # A gateway keeps the settings of a bucket for a second, unless it changes one itself.
+            s3.delete_bucket_tagging(Bucket=bucket)
+            return "AllUsers" in str(s3.get_bucket_acl(Bucket=bucket)["Grants"])
+
+        s3.put_bucket_acl(Bucket="first", ACL="public-read")
+        site.minfs("cp", "-r", "minfs:/first", "minfs:/copied")
+        self.assertFalse(is_public("copied"))
+        site.minfs("mv", "/first", "/files")
+        self.assertTrue(is_public("files"))
+        site.minfs("snapshot", "create", "then")
+        site.minfs("restore", "--at", "then", "--to", "/elsewhere", "/files")
+        self.assertFalse(is_public("elsewhere"))
+        s3.put_bucket_acl(Bucket="files", ACL="private")
+        site.minfs("restore", "--at", "then", "--in-place", "/files")
+        self.assertFalse(is_public("files"))
+        s3.put_bucket_versioning(Bucket="files", VersioningConfiguration={"Status": "Enabled"})
+        site.minfs("rm", "-r", "/files")
+        site.minfs("restore", "--at", "then", "/files")
+        self.assertTrue(is_public("files"))
+        self.assertEqual(s3.get_bucket_versioning(Bucket="files").get("Status"), "Enabled")
+
+        # Without --at, the bucket itself comes back at the other path.
+        block = {"BlockPublicPolicy": True}
+        s3.put_public_access_block(Bucket="files", PublicAccessBlockConfiguration=block)
+        versions = {s3.put_object(Bucket="files", Key="a", Body=body)["VersionId"] for body in (b"1", b"2")}
+        site.minfs("rm", "-r", "/files")
+        site.minfs("restore", "--to", "/rescued", "/files")
+        self.assertFalse(is_public("rescued"))
+        self.assertTrue(s3.get_public_access_block(Bucket="rescued")["PublicAccessBlockConfiguration"]["BlockPublicPolicy"])
+        self.assertLessEqual(versions, {it["VersionId"] for it in s3.list_object_versions(Bucket="rescued")["Versions"]})
 
     def test_a_preview_warns_of_lost_versions_and_of_other_access(self):
         site = self.start("--bucket", "moved,opened")
