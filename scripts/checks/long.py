@@ -192,8 +192,8 @@ def all_parts(full: bool) -> dict[str, Part]:
             Step("python3 tests/integrations/keycloak.py"), tools="browser s3 keycloak",
         ),
         "measurements": Part(
-            "the unit tests that print sizes and times; only --full optimizes them",
-            ignored(units, "packs_beside_files a_large_cluster_takes_seconds"),
+            "the unit tests that limit the cost of packs and of the state hash; only --full optimizes them",
+            ignored(units, "packs_beside_files"),
             ignored(units, "benchmark_the_state_hash"),
         ),
         "golden": Part(
