@@ -95,6 +95,19 @@ fn invalid(what: impl Into<String>) -> DecodeError {
     DecodeError::Invalid(what.into())
 }
 
+/// Returns the value of a field that must be present, or the error `message`.
+fn required<T>(field: Option<T>, message: &str) -> Result<T, DecodeError> {
+    field.ok_or_else(|| invalid(message))
+}
+
+/// Decodes each element of a repeated field.
+fn decode_all<P, T>(
+    messages: impl IntoIterator<Item = P>,
+    decode: impl FnMut(P) -> Result<T, DecodeError>,
+) -> Result<Vec<T>, DecodeError> {
+    messages.into_iter().map(decode).collect()
+}
+
 /// Encodes the commands of one log entry.
 pub fn encode_batch<'c>(commands: impl IntoIterator<Item = &'c Command>) -> Bytes {
     // Label the batch with the oldest format that can express all its commands, so that members of an older release can

@@ -106,7 +106,7 @@ pub(super) fn version_change_to_proto(change: &VersionChange) -> v1::ChangeVersi
     let (field, value) = change.field.clone().unwrap_or_default();
     v1::ChangeVersion {
         sent_ms: None,
-        bucket: Some(target_to_proto(&change.bucket)),
+        bucket: target_to_proto(&change.bucket),
         key: change.key.clone(),
         id: change.id.clone(),
         lock: Some(lock).filter(|lock| *lock != v1::ObjectLock::default()),

@@ -15,9 +15,9 @@ use super::mounts::{
 };
 use super::users::{subject_from_proto, subject_to_proto};
 use super::{
-    DecodeError, erasure_from_proto, erasure_to_proto, invalid, mode_from_proto, mode_to_proto,
-    operation_from_proto, operation_to_proto, own_from_from_proto, own_from_to_proto, run_from_proto,
-    run_to_proto, status_from_proto, status_to_proto, user_op_from_proto, user_op_to_proto,
+    DecodeError, decode_all, erasure_from_proto, erasure_to_proto, invalid, mode_from_proto, mode_to_proto,
+    operation_from_proto, operation_to_proto, own_from_from_proto, own_from_to_proto, required,
+    run_from_proto, run_to_proto, status_from_proto, status_to_proto, user_op_from_proto, user_op_to_proto,
 };
 use crate::domain::access::rights::ADMIN;
 use crate::domain::command::{
@@ -283,9 +283,7 @@ fn upkeep_op_to_proto(op: &UpkeepOp) -> pb::command::Op {
 /// # Errors
 /// Fails if a required field is missing or a value is invalid.
 pub fn command_from_proto(command: pb::Command) -> Result<Command, DecodeError> {
-    let op = command
-        .op
-        .ok_or_else(|| invalid("command without an operation"))?;
+    let op = required(command.op, "command without an operation")?;
     let request_id = match command.request_id.as_slice() {
         [] => None,
         bytes => Some(RequestId::new(bytes).map_err(|refusal| invalid(refusal.message))?),
@@ -307,137 +305,125 @@ pub fn command_from_proto(command: pb::Command) -> Result<Command, DecodeError> 
 fn op_from_proto(op: pb::command::Op) -> Result<Op, DecodeError> {
     use pb::command::Op as P;
     let first_blocks = |blocks: Vec<u64>| blocks.into_iter().map(BlockId).collect();
-    Ok(match op {
-        P::Client(operation) => Op::Client(operation_from_proto(operation)?),
-        P::Group(pb::Group { operations, atomic }) => Op::Group(Group {
-            ops: operations
-                .into_iter()
-                .map(operation_from_proto)
-                .collect::<Result<_, _>>()?,
-            atomic,
-        }),
-        P::AbandonWrites(c) => Op::Upkeep(UpkeepOp::AbandonWrites {
+    let upkeep = match op {
+        P::Client(operation) => return operation_from_proto(operation).map(Op::Client),
+        P::Session(request) => return session_group_from_proto(request).map(Op::Session),
+        P::ChangeUser(change) => return user_op_from_proto(change).map(Op::User),
+        P::Group(pb::Group { operations, atomic }) => {
+            let ops = decode_all(operations, operation_from_proto)?;
+            return Ok(Op::Group(Group { ops, atomic }));
+        }
+        P::AbandonWrites(c) => UpkeepOp::AbandonWrites {
             runs: first_blocks(c.blocks),
-        }),
-        P::ReviewWrites(c) => Op::Upkeep(UpkeepOp::ReviewWrites {
+        },
+        P::ReviewWrites(c) => UpkeepOp::ReviewWrites {
             runs: first_blocks(c.blocks),
-        }),
-        P::ExpireEarly(c) => Op::Upkeep(UpkeepOp::ExpireEarly {
-            entries: c
-                .entries
-                .into_iter()
-                .map(expiry_key_from_proto)
-                .collect::<Result<_, _>>()?,
-        }),
-        P::RecordDelivery(c) => Op::Upkeep(UpkeepOp::RecordDelivery {
+        },
+        P::ExpireEarly(c) => UpkeepOp::ExpireEarly {
+            entries: decode_all(c.entries, expiry_key_from_proto)?,
+        },
+        P::RecordDelivery(c) => UpkeepOp::RecordDelivery {
             delivered: first_blocks(c.delivered),
             dropped: first_blocks(c.dropped),
-        }),
-        P::MoveReplica(c) => Op::Upkeep(UpkeepOp::MoveReplica {
+        },
+        P::MoveReplica(c) => UpkeepOp::MoveReplica {
             block: BlockId(c.block),
             from: ServerId(c.from),
             to: ServerId(c.to),
-        }),
+        },
         P::SetReplication(c) => {
             let piece = |pb::BlockRange { first, count }| Piece {
                 first: BlockId(first),
                 count: count.min(u64::MAX - first),
             };
-            Op::Upkeep(UpkeepOp::SetReplication {
+            UpkeepOp::SetReplication {
                 runs: c.runs.into_iter().map(piece).collect(),
                 replicas: c.replicas,
-            })
+            }
         }
-        P::SetErasure(c) => Op::Upkeep(UpkeepOp::SetErasure(erasure_from_proto(c)?)),
-        P::SetStorage(c) => Op::Upkeep(UpkeepOp::SetStorage {
-            runs: c.runs.into_iter().map(run_from_proto).collect::<Result<_, _>>()?,
-        }),
-        P::PlaceBlocks(c) => Op::Upkeep(UpkeepOp::PlaceBlocks {
-            runs: c.runs.into_iter().map(run_from_proto).collect::<Result<_, _>>()?,
-        }),
-        P::AddReplica(c) => Op::Upkeep(UpkeepOp::AddReplica {
+        P::SetErasure(c) => UpkeepOp::SetErasure(erasure_from_proto(c)?),
+        P::SetStorage(c) => UpkeepOp::SetStorage {
+            runs: decode_all(c.runs, run_from_proto)?,
+        },
+        P::PlaceBlocks(c) => UpkeepOp::PlaceBlocks {
+            runs: decode_all(c.runs, run_from_proto)?,
+        },
+        P::AddReplica(c) => UpkeepOp::AddReplica {
             block: BlockId(c.block),
             to: ServerId(c.to),
-        }),
-        P::RegisterDataServer(c) => Op::Upkeep(UpkeepOp::RegisterDataServer {
+        },
+        P::RegisterDataServer(c) => UpkeepOp::RegisterDataServer {
             id: c.id,
             addr: c.addr,
             own_from: own_from_from_proto(c.own_from),
-        }),
-        P::AdmitDataServer(c) => Op::Upkeep(UpkeepOp::AdmitDataServer {
+        },
+        P::AdmitDataServer(c) => UpkeepOp::AdmitDataServer {
             server: ServerId(c.server),
             own_from: BlockId(c.own_from),
             next_block: BlockId(c.next_block),
-        }),
-        P::SetDataServerStatus(c) => Op::Upkeep(UpkeepOp::SetDataServerStatus {
+        },
+        P::SetDataServerStatus(c) => UpkeepOp::SetDataServerStatus {
             server: ServerId(c.server),
             status: status_from_proto(c.status)?,
-        }),
-        P::SetDataServerAssembles(c) => Op::Upkeep(UpkeepOp::SetDataServerAssembles {
+        },
+        P::SetDataServerAssembles(c) => UpkeepOp::SetDataServerAssembles {
             server: ServerId(c.server),
             assembles: c.assembles,
             wide: c.wide,
-        }),
-        P::SetDataServerZone(c) => Op::Upkeep(UpkeepOp::SetDataServerZone {
+        },
+        P::SetDataServerZone(c) => UpkeepOp::SetDataServerZone {
             server: ServerId(c.server),
             zone: c.zone,
-        }),
-        P::RequireEncryption(is_required) => Op::Upkeep(UpkeepOp::RequireEncryption(is_required)),
-        P::SetDataServerEncryption(c) => Op::Upkeep(UpkeepOp::SetDataServerEncryption {
+        },
+        P::RequireEncryption(is_required) => UpkeepOp::RequireEncryption(is_required),
+        P::SetDataServerEncryption(c) => UpkeepOp::SetDataServerEncryption {
             server: ServerId(c.server),
             encryption: c.encryption,
-        }),
-        P::SetDataServerMode(c) => Op::Upkeep(UpkeepOp::SetDataServerMode {
+        },
+        P::SetDataServerMode(c) => UpkeepOp::SetDataServerMode {
             server: ServerId(c.server),
             mode: mode_from_proto(c.mode, c.until_ms)?,
-        }),
-        P::ReleaseGarbage(c) => Op::Upkeep(UpkeepOp::ReleaseGarbage {
+        },
+        P::ReleaseGarbage(c) => UpkeepOp::ReleaseGarbage {
             runs: first_blocks(c.blocks),
-        }),
-        P::DiscardOrphans(c) => Op::Upkeep(UpkeepOp::DiscardOrphans {
+        },
+        P::DiscardOrphans(c) => UpkeepOp::DiscardOrphans {
             orphans: c.orphans.into_iter().map(orphan_from_proto).collect(),
-        }),
-        P::Reclaim(c) => Op::Upkeep(UpkeepOp::Reclaim {
+        },
+        P::Reclaim(c) => UpkeepOp::Reclaim {
             limit: c.limit,
             horizon: Stamp(c.horizon),
-        }),
-        P::ResealKey(pb::ResealKey { user, id, sealed }) => {
-            Op::Upkeep(UpkeepOp::ResealKey { user, id, sealed })
-        }
-        P::Session(request) => Op::Session(session_group_from_proto(request)?),
-        P::TidySessions(c) => Op::Upkeep(UpkeepOp::TidySessions {
+        },
+        P::ResealKey(pb::ResealKey { user, id, sealed }) => UpkeepOp::ResealKey { user, id, sealed },
+        P::TidySessions(c) => UpkeepOp::TidySessions {
             ended: c.ended.into_iter().map(SessionId).collect(),
             through: Stamp(c.through),
-        }),
-        P::RecallLeases(c) => Op::Upkeep(UpkeepOp::RecallLeases {
+        },
+        P::RecallLeases(c) => UpkeepOp::RecallLeases {
             directories: c.directories.into_iter().map(InodeId).collect(),
             need: need_from_proto(c.need)?,
+        },
+        P::RevokeLeases(c) => UpkeepOp::RevokeLeases(Revocation {
+            session: c.session,
+            recall: c.recall,
+            ends: c.ends,
         }),
-        P::RevokeLeases(pb::RevokeLeases {
-            session,
-            recall,
-            ends,
-        }) => Op::Upkeep(UpkeepOp::RevokeLeases(Revocation {
-            session,
-            recall,
-            ends,
-        })),
-        P::AddServedTime(ms) => Op::Upkeep(UpkeepOp::AddServedTime { ms }),
-        P::SkipBlocks(skip) => Op::Upkeep(UpkeepOp::SkipBlocks { skip }),
-        P::SealBlocks(pb::SealBlocks { checksums }) => Op::Upkeep(UpkeepOp::SealBlocks { checksums }),
-        P::DisputeBlocks(pb::DisputeBlocks { blocks }) => Op::Upkeep(UpkeepOp::DisputeBlocks {
+        P::AddServedTime(ms) => UpkeepOp::AddServedTime { ms },
+        P::SkipBlocks(skip) => UpkeepOp::SkipBlocks { skip },
+        P::SealBlocks(pb::SealBlocks { checksums }) => UpkeepOp::SealBlocks { checksums },
+        P::DisputeBlocks(pb::DisputeBlocks { blocks }) => UpkeepOp::DisputeBlocks {
             blocks: blocks.into_iter().map(BlockId).collect(),
-        }),
-        P::AskMountsToFlush(_) => Op::Upkeep(UpkeepOp::AskMountsToFlush),
-        P::SetSignOnRules(rules) => Op::Upkeep(UpkeepOp::SetSignOnRules(rules)),
-        P::RecordToken(token) => Op::Upkeep(UpkeepOp::RecordToken(token)),
-        P::NoteKeyUses(pb::NoteKeyUses { keys }) => Op::Upkeep(UpkeepOp::NoteKeyUses {
+        },
+        P::AskMountsToFlush(_) => UpkeepOp::AskMountsToFlush,
+        P::SetSignOnRules(rules) => UpkeepOp::SetSignOnRules(rules),
+        P::RecordToken(token) => UpkeepOp::RecordToken(token),
+        P::NoteKeyUses(pb::NoteKeyUses { keys }) => UpkeepOp::NoteKeyUses {
             keys: keys.into_iter().map(|key| (key.user, key.id)).collect(),
-        }),
-        P::BeginEpoch(skip) => Op::Upkeep(UpkeepOp::BeginEpoch { skip }),
-        P::RaiseFormat(format) => Op::Upkeep(UpkeepOp::RaiseFormat { format }),
-        P::ChangeUser(change) => Op::User(user_op_from_proto(change)?),
-    })
+        },
+        P::BeginEpoch(skip) => UpkeepOp::BeginEpoch { skip },
+        P::RaiseFormat(format) => UpkeepOp::RaiseFormat { format },
+    };
+    Ok(Op::Upkeep(upkeep))
 }
 
 /// Encodes the answer to a command.
@@ -501,71 +487,61 @@ pub fn applied_to_proto(applied: &Applied) -> pb::Outcome {
 /// Fails if a required field is missing or a value is invalid.
 pub fn applied_from_proto(outcome: pb::Outcome) -> Result<Applied, DecodeError> {
     use pb::outcome::Result as P;
-    Ok(
-        match outcome
-            .result
-            .ok_or_else(|| invalid("outcome without a result"))?
-        {
-            P::Refusal(refusal) => Err(refusal_from_proto(refusal)?),
-            P::Created(inode) => Ok(Outcome::Created {
-                inode: InodeId(inode),
-            }),
-            P::Deleted(_) => Ok(Outcome::Deleted),
-            P::Allocated(o) => {
-                let blocks = o.blocks.ok_or_else(|| invalid("allocation without blocks"))?;
-                Ok(Outcome::Allocated {
-                    inode: InodeId(o.inode),
-                    blocks: run_from_proto(blocks)?,
-                })
-            }
-            P::Finalized(since) => Ok(Outcome::Finalized { since: Stamp(since) }),
-            P::Written(o) => Ok(Outcome::Written {
-                since: Stamp(o.version),
-                size: o.size,
-                replaced: Stamp(o.replaced),
-            }),
-            P::LockConflict(o) => Ok(Outcome::LockConflict {
-                session: SessionId(o.session),
-                lock: conflict_from_proto(o),
-            }),
-            P::Booked(v1::Booked { quota, bytes, files }) => Ok(Outcome::Booked {
-                quota: InodeId(quota),
-                room: minfs_leases::records::Room { bytes, files },
-            }),
-            P::Changed(_) => Ok(Outcome::Changed),
-            P::Postponed(_) => Ok(Outcome::Postponed),
-            P::Leased(o) => Ok(Outcome::Leased {
-                directory: InodeId(o.directory),
-                need: need_from_proto(o.need)?,
-            }),
-            P::Unfinished(_) => Ok(Outcome::Unfinished),
-            P::Restored(o) => Ok(Outcome::Restored {
-                at: Stamp(o.at),
-                complete: o.complete,
-            }),
-            P::SnapshotCreated(at) => Ok(Outcome::SnapshotCreated { at: Stamp(at) }),
-            P::SnapshotDeleted(_) => Ok(Outcome::SnapshotDeleted),
-            P::ServedTimeAdded(_) => Ok(Outcome::ServedTimeAdded),
-            P::Group(pb::Outcomes { outcomes }) => Ok(Outcome::Group(
-                outcomes
-                    .into_iter()
-                    .map(applied_from_proto)
-                    .collect::<Result<_, _>>()?,
-            )),
-            P::WritesAbandoned(writes) => Ok(Outcome::WritesAbandoned { writes }),
-            P::OrphansDiscarded(blocks) => Ok(Outcome::OrphansDiscarded { blocks }),
-            P::ReplicaMoved(_) => Ok(Outcome::ReplicaMoved),
-            P::DataServerRegistered(server) => Ok(Outcome::DataServerRegistered {
-                server: ServerId(server),
-            }),
-            P::StatusSet(_) => Ok(Outcome::StatusSet),
-            P::GarbageReleased(_) => Ok(Outcome::GarbageReleased),
-            P::Reclaimed(o) => Ok(Outcome::Reclaimed {
-                records: o.records,
-                more: o.more,
-            }),
-        },
-    )
+    Ok(match required(outcome.result, "outcome without a result")? {
+        P::Refusal(refusal) => Err(refusal_from_proto(refusal)?),
+        P::Created(inode) => Ok(Outcome::Created {
+            inode: InodeId(inode),
+        }),
+        P::Deleted(_) => Ok(Outcome::Deleted),
+        P::Allocated(o) => {
+            let blocks = required(o.blocks, "allocation without blocks")?;
+            Ok(Outcome::Allocated {
+                inode: InodeId(o.inode),
+                blocks: run_from_proto(blocks)?,
+            })
+        }
+        P::Finalized(since) => Ok(Outcome::Finalized { since: Stamp(since) }),
+        P::Written(o) => Ok(Outcome::Written {
+            since: Stamp(o.version),
+            size: o.size,
+            replaced: Stamp(o.replaced),
+        }),
+        P::LockConflict(o) => Ok(Outcome::LockConflict {
+            session: SessionId(o.session),
+            lock: conflict_from_proto(o),
+        }),
+        P::Booked(v1::Booked { quota, bytes, files }) => Ok(Outcome::Booked {
+            quota: InodeId(quota),
+            room: minfs_leases::records::Room { bytes, files },
+        }),
+        P::Changed(_) => Ok(Outcome::Changed),
+        P::Postponed(_) => Ok(Outcome::Postponed),
+        P::Leased(o) => Ok(Outcome::Leased {
+            directory: InodeId(o.directory),
+            need: need_from_proto(o.need)?,
+        }),
+        P::Unfinished(_) => Ok(Outcome::Unfinished),
+        P::Restored(o) => Ok(Outcome::Restored {
+            at: Stamp(o.at),
+            complete: o.complete,
+        }),
+        P::SnapshotCreated(at) => Ok(Outcome::SnapshotCreated { at: Stamp(at) }),
+        P::SnapshotDeleted(_) => Ok(Outcome::SnapshotDeleted),
+        P::ServedTimeAdded(_) => Ok(Outcome::ServedTimeAdded),
+        P::Group(pb::Outcomes { outcomes }) => Ok(Outcome::Group(decode_all(outcomes, applied_from_proto)?)),
+        P::WritesAbandoned(writes) => Ok(Outcome::WritesAbandoned { writes }),
+        P::OrphansDiscarded(blocks) => Ok(Outcome::OrphansDiscarded { blocks }),
+        P::ReplicaMoved(_) => Ok(Outcome::ReplicaMoved),
+        P::DataServerRegistered(server) => Ok(Outcome::DataServerRegistered {
+            server: ServerId(server),
+        }),
+        P::StatusSet(_) => Ok(Outcome::StatusSet),
+        P::GarbageReleased(_) => Ok(Outcome::GarbageReleased),
+        P::Reclaimed(o) => Ok(Outcome::Reclaimed {
+            records: o.records,
+            more: o.more,
+        }),
+    })
 }
 
 /// Encodes a refusal.
@@ -611,14 +587,14 @@ fn expiry_key_to_proto(key: &ExpiryKey) -> pb::expire_early::Entry {
 }
 
 fn expiry_key_from_proto(entry: pb::expire_early::Entry) -> Result<ExpiryKey, DecodeError> {
-    match entry.name.len() <= MAX_NAME_BYTES {
-        true => Ok(ExpiryKey {
-            until: Stamp(entry.until),
-            directory: InodeId(entry.directory),
-            name: entry.name,
-        }),
-        false => Err(invalid("the name of a past entry is too long")),
+    if entry.name.len() > MAX_NAME_BYTES {
+        return Err(invalid("the name of a past entry is too long"));
     }
+    Ok(ExpiryKey {
+        until: Stamp(entry.until),
+        directory: InodeId(entry.directory),
+        name: entry.name,
+    })
 }
 
 fn orphan_to_proto(orphan: &Orphan) -> pb::discard_orphans::Orphan {

@@ -8,7 +8,7 @@ use minfs_proto::limits::MAX_DESCRIPTION;
 use minfs_proto::v1;
 use minfs_proto::v1::lease::Action;
 
-use super::{DecodeError, invalid};
+use super::{DecodeError, invalid, required};
 use crate::domain::command::LeaseOp;
 
 pub(super) fn lease_to_proto(op: &LeaseOp) -> v1::Lease {
@@ -46,10 +46,7 @@ pub(super) fn lease_to_proto(op: &LeaseOp) -> v1::Lease {
 
 pub(super) fn lease_from_proto(lease: v1::Lease) -> Result<LeaseOp, DecodeError> {
     Ok(
-        match lease
-            .action
-            .ok_or_else(|| invalid("a change of leases has no action"))?
-        {
+        match required(lease.action, "a change of leases has no action")? {
             Action::Take(take) => LeaseOp::Take {
                 directory: InodeId(take.directory),
                 mode: if take.write { Mode::Write } else { Mode::Read },

@@ -14,8 +14,8 @@ use super::operations::{
     attributes_from_proto, attributes_to_proto, plan_from_proto, plan_to_proto, target_to_proto,
 };
 use super::{
-    DecodeError, invalid, moment_from_proto, moment_to_proto, operation_from_proto, operation_to_proto,
-    target_from_proto,
+    DecodeError, decode_all, invalid, moment_from_proto, moment_to_proto, operation_from_proto,
+    operation_to_proto, required, target_from_proto,
 };
 use crate::domain::command::{
     ClientOp, Expected, Handle, LockAction, MountOp, NewKind, SessionGroup, Source, Write, WriteRange,
@@ -57,7 +57,7 @@ pub fn session_group_from_proto(request: v1::SessionRequest) -> Result<SessionGr
         )));
     }
     let step = |step: v1::Step| {
-        let time = step.time.ok_or_else(|| invalid("a step has no time"))?;
+        let time = required(step.time, "a step has no time")?;
         let op = operation_from_proto(step.operation.unwrap_or_default())?;
         Ok((op, time_from_proto(time)?))
     };
@@ -95,17 +95,17 @@ fn expected_from_proto(expected: v1::Expected, step: &v1::Step) -> Result<Expect
         Some(P::SetInode(_)) => (is_directory, inode, replaced) == (None, None, None),
         _ => false,
     };
-    match fits {
-        true => Ok(Expected {
-            is_directory,
-            inode: inode.map(InodeId),
-            replaced: replaced.map(InodeId),
-            has_attributes,
-            mode,
-            owner,
-        }),
-        false => Err(invalid("`expected` does not fit the operation of its step")),
+    if !fits {
+        return Err(invalid("`expected` does not fit the operation of its step"));
     }
+    Ok(Expected {
+        is_directory,
+        inode: inode.map(InodeId),
+        replaced: replaced.map(InodeId),
+        has_attributes,
+        mode,
+        owner,
+    })
 }
 
 /// Encodes a time.
@@ -114,21 +114,21 @@ pub fn time_to_proto(Time { ms, ns }: Time) -> v1::Time {
 }
 
 fn time_from_proto(v1::Time { ms, ns }: v1::Time) -> Result<Time, DecodeError> {
-    match ns < 1_000_000 {
-        true => Ok(Time { ms, ns }),
-        false => Err(invalid(format!("a millisecond has no {ns} nanoseconds"))),
+    if ns >= 1_000_000 {
+        return Err(invalid(format!("a millisecond has no {ns} nanoseconds")));
     }
+    Ok(Time { ms, ns })
 }
 
 pub(super) fn handle_to_proto(handle: &Handle) -> Option<v1::Handle> {
     Some(v1::Handle {
-        target: Some(target_to_proto(&handle.target)),
+        target: target_to_proto(&handle.target),
         inode: handle.inode.0,
     })
 }
 
 pub(super) fn handle_from_proto(handle: Option<v1::Handle>) -> Result<Handle, DecodeError> {
-    let handle = handle.ok_or_else(|| invalid("a file is missing"))?;
+    let handle = required(handle, "a file is missing")?;
     let target = target_from_proto(handle.target)?;
     match InodeId(handle.inode) {
         InodeId::NONE => Err(invalid(format!("inode must not be 0: {target}"))),
@@ -179,7 +179,7 @@ pub(super) fn mount_op_to_proto(op: &MountOp) -> P {
         MountOp::OpenSession => P::OpenSession(v1::OpenSession {}),
         MountOp::CloseSession => P::CloseSession(v1::CloseSession {}),
         MountOp::CreateUnnamed { target, attributes } => P::CreateUnnamed(v1::CreateUnnamed {
-            target: Some(target_to_proto(target)),
+            target: target_to_proto(target),
             attributes: attributes_to_proto(attributes),
         }),
         MountOp::RenameWhiteout {
@@ -188,14 +188,14 @@ pub(super) fn mount_op_to_proto(op: &MountOp) -> P {
             replaces,
             attributes,
         } => P::RenameWhiteout(v1::RenameWhiteout {
-            from: Some(target_to_proto(from)),
-            to: Some(target_to_proto(to)),
+            from: target_to_proto(from),
+            to: target_to_proto(to),
             replaces: *replaces,
             attributes: attributes_to_proto(attributes),
         }),
         MountOp::Link { file, to } => P::Link(v1::Link {
             file: handle_to_proto(file),
-            to: Some(target_to_proto(to)),
+            to: target_to_proto(to),
         }),
         MountOp::SetInode {
             file,
@@ -370,7 +370,7 @@ pub(super) fn write_from_proto(write: v1::Write) -> Result<Write, DecodeError> {
     let write = Write {
         file,
         truncate: write.truncate,
-        ranges: (write.ranges.into_iter().map(range_from_proto)).collect::<Result<_, _>>()?,
+        ranges: decode_all(write.ranges, range_from_proto)?,
         extend_to: write.extend_to,
         amends: write.amends,
         is_same_save: write.is_same_save && write.amends,
@@ -392,7 +392,7 @@ pub(super) fn write_from_proto(write: v1::Write) -> Result<Write, DecodeError> {
 }
 
 fn range_from_proto(range: v1::WriteRange) -> Result<WriteRange, DecodeError> {
-    let (source, from, length) = match range.source.ok_or_else(|| invalid("a range has no bytes"))? {
+    let (source, from, length) = match required(range.source, "a range has no bytes")? {
         S::Content(content) => {
             let length = content.len() as u64;
             (Source::Content(content), 0, length)
@@ -424,10 +424,10 @@ fn range_from_proto(range: v1::WriteRange) -> Result<WriteRange, DecodeError> {
 }
 
 fn check_end(offset: u64, length: u64) -> Result<(), DecodeError> {
-    match offset.saturating_add(length) <= MAX_OFFSET {
-        true => Ok(()),
-        false => Err(invalid(format!(
+    if offset.saturating_add(length) > MAX_OFFSET {
+        return Err(invalid(format!(
             "{length} bytes at offset {offset} are out of range"
-        ))),
+        )));
     }
+    Ok(())
 }

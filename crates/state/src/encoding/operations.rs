@@ -23,7 +23,7 @@ use super::mounts::{
     create_special_from_proto, handle_from_proto, handle_to_proto, lock_from_proto, mount_op_to_proto,
     set_inode_from_proto, special_to_proto, write_from_proto, write_to_proto,
 };
-use super::{DecodeError, invalid};
+use super::{DecodeError, decode_all, invalid, required};
 use crate::domain::command::{
     AllocationPlan, AttributeChange, ClientOp, Condition, MountOp, NewKind, Part, Purpose, Replace, Target,
 };
@@ -38,23 +38,19 @@ const MAX_SNAPSHOT_NAME_BYTES: usize = 255;
 
 /// Encodes an operation.
 pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
-    let target = |target: &Target| Some(target_to_proto(target));
     let operation = match op {
         ClientOp::Create {
-            target: at,
+            target,
             kind,
             attributes,
-        } => create_to_proto(at, kind, attributes),
-        ClientOp::Delete {
-            target: at,
-            recursive,
-        } => P::Delete(v1::Delete {
-            target: target(at),
+        } => create_to_proto(target, kind, attributes),
+        ClientOp::Delete { target, recursive } => P::Delete(v1::Delete {
+            target: target_to_proto(target),
             recursive: *recursive,
         }),
         ClientOp::Rename { from, to, replace } => P::Rename(v1::Rename {
-            from: target(from),
-            to: target(to),
+            from: target_to_proto(from),
+            to: target_to_proto(to),
             replace: match replace {
                 Replace::No => v1::Replace::No,
                 Replace::Yes => v1::Replace::Yes,
@@ -62,27 +58,24 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             }
             .into(),
         }),
-        ClientOp::SetAttributes {
-            target: at,
-            attributes,
-        } => P::SetAttributes(v1::SetAttributes {
-            target: target(at),
+        ClientOp::SetAttributes { target, attributes } => P::SetAttributes(v1::SetAttributes {
+            target: target_to_proto(target),
             attributes: attributes_to_proto(attributes),
         }),
         ClientOp::SetRules {
-            target: at,
+            target,
             quota,
             keeps_versions,
         } => P::SetRules(v1::SetRules {
-            target: target(at),
+            target: target_to_proto(target),
             quota: quota.map(|quota| v1::Quota {
                 bytes: quota.bytes,
                 files: quota.files,
             }),
             keeps_versions: *keeps_versions,
         }),
-        ClientOp::SetReplicas { target: at, replicas } => P::SetReplicas(v1::SetReplicas {
-            target: target(at),
+        ClientOp::SetReplicas { target, replicas } => P::SetReplicas(v1::SetReplicas {
+            target: target_to_proto(target),
             replicas: *replicas,
         }),
         ClientOp::Copy {
@@ -92,16 +85,16 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             replace,
             purpose,
         } => P::Copy(v1::Copy {
-            from: target(from),
+            from: target_to_proto(from),
             at: moment_to_proto(*at),
-            to: target(to),
+            to: target_to_proto(to),
             replace: *replace,
             restores: *purpose != Purpose::Copy,
             undeletes: *purpose == Purpose::Undelete,
         }),
         ClientOp::Restore { from, to } => P::Restore(v1::Restore {
-            from: target(from),
-            to: target(to),
+            from: target_to_proto(from),
+            to: target_to_proto(to),
         }),
         ClientOp::CreateSnapshot { name, at } => P::CreateSnapshot(v1::CreateSnapshot {
             name: name.clone(),
@@ -109,7 +102,7 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
         }),
         ClientOp::DeleteSnapshot { name } => P::DeleteSnapshot(v1::DeleteSnapshot { name: name.clone() }),
         ClientOp::Allocate {
-            target: at,
+            target,
             size,
             before,
             plan,
@@ -118,7 +111,7 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             block_checksums,
         } => P::Allocate(v1::Allocate {
             block_checksums: block_checksums.clone(),
-            target: target(at),
+            target: target_to_proto(target),
             size: *size,
             plain: !staged,
             plan: plan.as_ref().map(plan_to_proto),
@@ -130,7 +123,7 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             first_block: first.0,
         }),
         ClientOp::Finalize {
-            target: at,
+            target,
             inode,
             size,
             checksums,
@@ -140,7 +133,7 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             block_checksums,
         } => P::Finalize(v1::Finalize {
             block_checksums: block_checksums.clone(),
-            target: target(at),
+            target: target_to_proto(target),
             inode: inode.0,
             size: *size,
             md5: checksums.md5.clone(),
@@ -150,14 +143,14 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             condition: condition_to_proto(*condition),
         }),
         ClientOp::Put {
-            target: at,
+            target,
             content,
             checksums,
             attributes,
             condition,
             plan,
         } => P::Put(v1::Put {
-            target: target(at),
+            target: target_to_proto(target),
             content: content.clone(),
             md5: checksums.md5.clone(),
             crc32c: checksums.crc32c.unwrap_or_default(),
@@ -166,7 +159,7 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             plan: plan.as_ref().map(plan_to_proto),
         }),
         ClientOp::Compose {
-            target: at,
+            target,
             parts,
             checksums,
             attributes,
@@ -174,30 +167,29 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             block_checksums,
         } => P::Compose(v1::Compose {
             block_checksums: block_checksums.clone(),
-            target: target(at),
+            target: target_to_proto(target),
             parts: parts.iter().map(part_to_proto).collect(),
             md5: checksums.md5.clone(),
             crc32c: checksums.crc32c,
             attributes: attributes_to_proto(attributes),
             condition: condition_to_proto(*condition),
         }),
-        ClientOp::DeleteForever {
-            target: at,
-            recursive,
-        } => P::DeleteForever(v1::DeleteForever {
-            target: target(at),
+        ClientOp::DeleteForever { target, recursive } => P::DeleteForever(v1::DeleteForever {
+            target: target_to_proto(target),
             recursive: *recursive,
         }),
-        ClientOp::Require { target: at, version } => P::Require(v1::Require {
-            target: target(at),
+        ClientOp::Require { target, version } => P::Require(v1::Require {
+            target: target_to_proto(target),
             version: version.0,
         }),
-        ClientOp::ForgetChange { target: at, change } => P::ForgetChange(v1::ForgetChange {
-            target: target(at),
+        ClientOp::ForgetChange { target, change } => P::ForgetChange(v1::ForgetChange {
+            target: target_to_proto(target),
             change: change.0,
         }),
-        ClientOp::Align { target: at } => P::Write(alignment(target(at))),
-        ClientOp::MoveInside { target: at } => P::MoveInside(v1::MoveInside { target: target(at) }),
+        ClientOp::Align { target } => P::Write(alignment(target_to_proto(target))),
+        ClientOp::MoveInside { target } => P::MoveInside(v1::MoveInside {
+            target: target_to_proto(target),
+        }),
         ClientOp::DeleteObject {
             bucket,
             key,
@@ -205,7 +197,7 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             imported,
         } => P::DeleteObject(v1::DeleteObject {
             imported: imported.clone(),
-            bucket: target(bucket),
+            bucket: target_to_proto(bucket),
             key: key.clone(),
             condition: condition_to_proto(*condition),
         }),
@@ -216,7 +208,7 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             expired,
             bypass_governance,
         } => P::DeleteVersion(v1::DeleteVersion {
-            bucket: target(bucket),
+            bucket: target_to_proto(bucket),
             key: key.clone(),
             id: id.clone(),
             expired: *expired,
@@ -227,7 +219,7 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             access,
             object_lock,
         } => P::ConfigureBucket(v1::ConfigureBucket {
-            bucket: target(bucket),
+            bucket: target_to_proto(bucket),
             access: access.clone(),
             object_lock: object_lock.map(bucket_lock_to_proto),
         }),
@@ -258,8 +250,7 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
 /// # Errors
 /// Fails if a required field is missing or a value is invalid.
 pub fn operation_from_proto(operation: v1::Operation) -> Result<ClientOp, DecodeError> {
-    let operation = operation.operation;
-    Ok(match operation.ok_or_else(|| invalid("an operation is empty"))? {
+    Ok(match required(operation.operation, "an operation is empty")? {
         P::Create(create) => create_from_proto(create)?,
         P::Delete(delete) => ClientOp::Delete {
             target: target_from_proto(delete.target)?,
@@ -415,16 +406,16 @@ pub fn operation_from_proto(operation: v1::Operation) -> Result<ClientOp, Decode
 /// # Errors
 /// Fails if the key is empty, is too long or contains a NUL character.
 pub fn key_from_proto(key: String) -> Result<String, DecodeError> {
-    match (1..=MAX_KEY_BYTES).contains(&key.len()) && !key.contains('\0') {
-        true => Ok(key),
-        false => Err(invalid(format!(
+    if !(1..=MAX_KEY_BYTES).contains(&key.len()) || key.contains('\0') {
+        return Err(invalid(format!(
             "a key has 1 to {MAX_KEY_BYTES} bytes, and no NUL"
-        ))),
+        )));
     }
+    Ok(key)
 }
 
 fn create_to_proto(target: &Target, kind: &NewKind, attributes: &AttributeChange) -> P {
-    let (target, attributes) = (Some(target_to_proto(target)), attributes_to_proto(attributes));
+    let (target, attributes) = (target_to_proto(target), attributes_to_proto(attributes));
     let (kind, link_to) = match kind {
         NewKind::File => (v1::Kind::File, String::new()),
         NewKind::Directory => (v1::Kind::Directory, String::new()),
@@ -575,20 +566,17 @@ fn check_write(inode: u64, size: u64, target: &Target) -> Result<(), DecodeError
 }
 
 fn checksums(md5: String, crc32c: Option<u32>, target: &Target) -> Result<Checksums, DecodeError> {
-    match md5.len() <= MAX_MD5_BYTES {
-        true => Ok(Checksums { md5, crc32c }),
-        false => Err(invalid(format!("md5 has {} bytes: {target}", md5.len()))),
+    if md5.len() > MAX_MD5_BYTES {
+        return Err(invalid(format!("md5 has {} bytes: {target}", md5.len())));
     }
+    Ok(Checksums { md5, crc32c })
 }
 
 fn compose_from_proto(compose: v1::Compose) -> Result<ClientOp, DecodeError> {
     let target = target_from_proto(compose.target)?;
     let checksums = checksums(compose.md5, compose.crc32c, &target)?;
-    let parts = compose.parts.into_iter();
     Ok(ClientOp::Compose {
-        parts: parts
-            .map(|part| part_from_proto(part, &target))
-            .collect::<Result<_, _>>()?,
+        parts: decode_all(compose.parts, |part| part_from_proto(part, &target))?,
         target,
         checksums,
         attributes: attributes_from_proto(compose.attributes)?,
@@ -600,7 +588,7 @@ fn compose_from_proto(compose: v1::Compose) -> Result<ClientOp, DecodeError> {
 fn part_to_proto(part: &Part) -> v1::Part {
     let part = match part {
         Part::File { file, at, blocks } => v1::part::Part::File(v1::FilePart {
-            file: Some(target_to_proto(file)),
+            file: target_to_proto(file),
             at: moment_to_proto(*at),
             first: blocks.start,
             count: (blocks.end != u64::MAX).then_some(blocks.end - blocks.start),
@@ -647,14 +635,14 @@ fn snapshot_name(name: String) -> Result<String, DecodeError> {
     Ok(name)
 }
 
-pub(super) fn target_to_proto(target: &Target) -> v1::Target {
-    v1::Target {
+pub(super) fn target_to_proto(target: &Target) -> Option<v1::Target> {
+    Some(v1::Target {
         directory: match target.directory {
             InodeId::ROOT => 0,
             directory => directory.0,
         },
         path: target.path.to_string(),
-    }
+    })
 }
 
 /// Decodes the target of a request: a starting directory and a path below it. Directory 0 means the root.
@@ -662,7 +650,7 @@ pub(super) fn target_to_proto(target: &Target) -> v1::Target {
 /// # Errors
 /// Fails if the target is missing or its path is invalid.
 pub fn target_from_proto(target: Option<v1::Target>) -> Result<Target, DecodeError> {
-    let v1::Target { directory, path } = target.ok_or_else(|| invalid("a target is missing"))?;
+    let v1::Target { directory, path } = required(target, "a target is missing")?;
     let path = match path.starts_with('/') {
         true => CleanPath::parse(&path),
         false => CleanPath::parse(&format!("/{path}")),

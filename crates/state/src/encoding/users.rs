@@ -6,7 +6,7 @@ use minfs_proto::admin::user_change::Change as P;
 use minfs_proto::path::CleanPath;
 use minfs_proto::raft::{self, limit};
 
-use super::{DecodeError, invalid};
+use super::{DecodeError, decode_all, invalid};
 use crate::domain::command::{Credential, Limit, Subject, UserChange, UserOp};
 use crate::domain::state::Right;
 
@@ -171,18 +171,13 @@ pub(super) fn subject_from_proto(subject: Option<raft::Subject>) -> Result<Subje
         Some(limit::Limit::ReadOnly(_)) => Ok(Limit::ReadOnly),
         Some(limit::Limit::UntilMs(ms)) => Ok(Limit::Until(ms)),
         Some(limit::Limit::ByKey(root)) => Ok(Limit::ByKey(path(&root)?)),
-        Some(limit::Limit::Within(within)) => within
-            .grants
-            .iter()
-            .map(grant_from_proto)
-            .collect::<Result<_, _>>()
-            .map(Limit::Within),
+        Some(limit::Limit::Within(within)) => decode_all(&within.grants, grant_from_proto).map(Limit::Within),
         None => Err(invalid("unknown limit of a token")),
     };
     Ok(Subject::User(Credential {
         user,
         key: Some(key).filter(|key| !key.is_empty()),
-        limits: limits.into_iter().map(limit).collect::<Result<_, _>>()?,
-        by_policy: by_policy.iter().map(grant_from_proto).collect::<Result<_, _>>()?,
+        limits: decode_all(limits, limit)?,
+        by_policy: decode_all(&by_policy, grant_from_proto)?,
     }))
 }

@@ -226,15 +226,20 @@ pub fn decode<M: Message + Default>(what: &str, bytes: &[u8]) -> Result<M, Stora
     })
 }
 
+/// Returns a function that adds the name of the record to a decoding error.
+fn undecodable(what: &str) -> impl FnOnce(encoding::DecodeError) -> StorageError {
+    move |source| StorageError::Decode {
+        what: what.to_owned(),
+        source,
+    }
+}
+
 fn required<T>(what: &str, part: Option<T>) -> Result<T, StorageError> {
     part.ok_or_else(|| StorageError::Corrupt(format!("{what}: a required field is missing")))
 }
 
 fn run(what: &str, run: Option<pb::BlockRun>) -> Result<BlockRun, StorageError> {
-    encoding::run_from_proto(required(what, run)?).map_err(|source| StorageError::Decode {
-        what: what.to_owned(),
-        source,
-    })
+    encoding::run_from_proto(required(what, run)?).map_err(undecodable(what))
 }
 
 pub fn encode_run(used: &UsedRun) -> Vec<u8> {
@@ -480,118 +485,64 @@ pub fn decode_data_server(server: ServerId, bytes: &[u8]) -> Result<DataServer, 
 }
 
 pub fn encode_counters(counters: Counters) -> Vec<u8> {
-    let Counters {
-        next_inode,
-        next_block,
-        next_server,
-        first_request,
-        next_request,
-        last_stamp,
-        horizon,
-        served_ms,
-        quotas,
-        keeps_versions,
-        epoch_from,
-        format,
-        adoption,
-        uncounted_from,
-        latest_horizon,
-        sessions,
-        patched_blocks,
-        lock_clock,
-        erasure,
-        coded_below,
-        encryption_required,
-        last_erased,
-        corrections,
-    } = counters;
     encode(&CountersRecord {
-        next_inode,
-        next_block,
-        next_server,
-        first_request,
-        next_request,
-        last_stamp: last_stamp.0,
-        horizon: horizon.0,
-        served_ms,
-        quotas,
-        keeps_versions,
-        epoch_from,
-        format,
-        adoption_done: adoption.done.0,
-        adoption_last: adoption.last.0,
-        uncounted_from: uncounted_from.map_or(0, |inode| inode.0),
-        latest_horizon: latest_horizon.0,
-        sessions,
-        patched_blocks,
-        lock_clock: lock_clock.map(Into::into),
-        erasure: erasure.map(|_| encoding::erasure_to_proto(erasure)),
-        coded_below,
-        encryption_required,
-        last_erased: last_erased.0,
-        corrections: corrections.all().to_vec(),
+        next_inode: counters.next_inode,
+        next_block: counters.next_block,
+        next_server: counters.next_server,
+        first_request: counters.first_request,
+        next_request: counters.next_request,
+        last_stamp: counters.last_stamp.0,
+        horizon: counters.horizon.0,
+        served_ms: counters.served_ms,
+        quotas: counters.quotas,
+        keeps_versions: counters.keeps_versions,
+        epoch_from: counters.epoch_from,
+        format: counters.format,
+        adoption_done: counters.adoption.done.0,
+        adoption_last: counters.adoption.last.0,
+        uncounted_from: counters.uncounted_from.map_or(0, |inode| inode.0),
+        latest_horizon: counters.latest_horizon.0,
+        sessions: counters.sessions,
+        patched_blocks: counters.patched_blocks,
+        lock_clock: counters.lock_clock.map(Into::into),
+        erasure: counters.erasure.map(|it| encoding::erasure_to_proto(Some(it))),
+        coded_below: counters.coded_below,
+        encryption_required: counters.encryption_required,
+        last_erased: counters.last_erased.0,
+        corrections: counters.corrections.all().to_vec(),
     })
 }
 
 pub fn decode_counters(bytes: &[u8]) -> Result<Counters, StorageError> {
-    let CountersRecord {
-        next_inode,
-        next_block,
-        next_server,
-        first_request,
-        next_request,
-        last_stamp,
-        horizon,
-        served_ms,
-        quotas,
-        keeps_versions,
-        epoch_from,
-        format,
-        adoption_done,
-        adoption_last,
-        uncounted_from,
-        latest_horizon,
-        sessions,
-        patched_blocks,
-        lock_clock,
-        erasure,
-        coded_below,
-        encryption_required,
-        last_erased,
-        corrections,
-    } = decode("counters", bytes)?;
+    let record: CountersRecord = decode("counters", bytes)?;
     Ok(Counters {
-        next_inode,
-        next_block,
-        next_server,
-        first_request,
-        next_request,
-        last_stamp: Stamp(last_stamp),
-        horizon: Stamp(horizon),
-        served_ms,
-        quotas,
-        keeps_versions,
-        epoch_from,
-        format,
+        next_inode: record.next_inode,
+        next_block: record.next_block,
+        next_server: record.next_server,
+        first_request: record.first_request,
+        next_request: record.next_request,
+        last_stamp: Stamp(record.last_stamp),
+        horizon: Stamp(record.horizon),
+        served_ms: record.served_ms,
+        quotas: record.quotas,
+        keeps_versions: record.keeps_versions,
+        epoch_from: record.epoch_from,
+        format: record.format,
         adoption: Adoption {
-            done: Stamp(adoption_done),
-            last: Stamp(adoption_last),
+            done: Stamp(record.adoption_done),
+            last: Stamp(record.adoption_last),
         },
-        uncounted_from: (uncounted_from != 0).then_some(InodeId(uncounted_from)),
-        latest_horizon: Stamp(latest_horizon),
-        sessions,
-        patched_blocks,
-        lock_clock: lock_clock.map(Into::into),
-        erasure: encoding::erasure_from_proto(erasure.unwrap_or_default()).map_err(|source| {
-            StorageError::Decode {
-                what: "counters".to_owned(),
-                source,
-            }
-        })?,
-        coded_below,
-        encryption_required,
-        last_erased: Stamp(last_erased),
-        corrections: corrections.into_iter().collect(),
+        uncounted_from: (record.uncounted_from != 0).then_some(InodeId(record.uncounted_from)),
+        latest_horizon: Stamp(record.latest_horizon),
+        sessions: record.sessions,
+        patched_blocks: record.patched_blocks,
+        lock_clock: record.lock_clock.map(Into::into),
+        erasure: encoding::erasure_from_proto(record.erasure.unwrap_or_default())
+            .map_err(undecodable("counters"))?,
+        coded_below: record.coded_below,
+        encryption_required: record.encryption_required,
+        last_erased: Stamp(record.last_erased),
+        corrections: record.corrections.into_iter().collect(),
     })
 }
 
@@ -607,10 +558,7 @@ pub fn encode_request(request: &RequestRecord) -> Vec<u8> {
 pub fn decode_request(bytes: &[u8]) -> Result<RequestRecord, StorageError> {
     let record: StoredRequestRecord = decode("stored request", bytes)?;
     let outcome = required("stored request", record.outcome)?;
-    let applied = encoding::applied_from_proto(outcome).map_err(|source| StorageError::Decode {
-        what: "stored request".to_owned(),
-        source,
-    })?;
+    let applied = encoding::applied_from_proto(outcome).map_err(undecodable("stored request"))?;
     Ok(RequestRecord {
         sequence: record.sequence,
         time_ms: record.time_ms,

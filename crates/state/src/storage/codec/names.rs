@@ -9,7 +9,7 @@ use prost::Message;
 
 use super::mounts::TimeRecord;
 use super::object_lock::LockRecord;
-use super::{USUAL_BLOCK_SIZE, decode, encode, required};
+use super::{USUAL_BLOCK_SIZE, decode, encode, required, undecodable};
 use crate::domain::state::{
     Attributes, Change, Checksums, Directory, Entry, EntryKind, Origin, PastEntry, Piece, Quota, Reserved,
     Role, SessionId, Stamp, Time, Totals, Writer,
@@ -228,10 +228,7 @@ struct DirectoryRecord {
 }
 
 fn decoded<T>(what: &str, part: Result<T, DecodeError>) -> Result<T, StorageError> {
-    part.map_err(|source| StorageError::Decode {
-        what: what.to_owned(),
-        source,
-    })
+    part.map_err(undecodable(what))
 }
 
 fn entry_to_record(entry: &Entry) -> EntryRecord {
