@@ -8,17 +8,18 @@ use std::time::Duration;
 use actix::{Actor, ActorContext, Addr, Context, Handler, Message, Recipient, ResponseFuture};
 use minfs_proto::ids::InodeId;
 use minfs_proto::ids::ServerId;
-use minfs_proto::path::CleanPath;
-use minfs_proto::raft as pb;
 use minfs_state::domain::blocks::placement::Replicas;
 use minfs_state::domain::command::{
-    AllocationPlan, Applied, AttributeChange, ClientOp, Command, Condition, NewKind, Op, Target, UpkeepOp,
+    AllocationPlan, Applied, AttributeChange, ClientOp, Condition, Op, UpkeepOp,
 };
 use minfs_state::domain::state::{ALL_OWN, Checksums, DataServer, Stamp};
 use minfs_state::domain::state::{ServerMode, ServerStatus};
-use minfs_state::encoding as convert;
 use minfs_state::space::SpaceStatus;
-use minfs_state::storage::{LogRecord, RecordContent, StateReader, Storage, StorageOptions};
+use minfs_state::storage::testing::{
+    allocation, command_at, log_record, register_server, remove, storage_options,
+};
+pub use minfs_state::storage::testing::{mkdir, target, touch as create};
+use minfs_state::storage::{StateReader, Storage};
 use tempfile::TempDir;
 use tokio::sync::{mpsc, watch};
 
@@ -179,11 +180,7 @@ impl TestState {
     /// A state with the root directory only.
     pub fn empty() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let storage = Storage::open(&StorageOptions {
-            dir: dir.path().to_owned(),
-            map_size: 1 << 30,
-            verify: true,
-        });
+        let storage = Storage::open(&storage_options(dir.path(), 1 << 30));
         TestState(Rc::new(RefCell::new(Disk {
             _dir: dir,
             storage: storage.unwrap(),
@@ -200,22 +197,8 @@ impl TestState {
     pub fn apply(&self, op: Op) -> Applied {
         let disk = &mut *self.0.borrow_mut();
         disk.index += 1;
-        let command = Command {
-            max_file_size: None,
-            tenure: None,
-            time_ms: 1_700_000_000_000 + disk.index as i64,
-            request_id: None,
-            digest: 0,
-            caller: Default::default(),
-            op,
-        };
-        let record = LogRecord {
-            log_id: pb::LogId {
-                leader: Some(pb::LeaderId::default()),
-                index: disk.index,
-            },
-            content: RecordContent::Batch(convert::encode_batch(&[command])),
-        };
+        let command = command_at(1_700_000_000_000 + disk.index as i64, op);
+        let record = log_record(disk.index, &[command]);
         let mut answers = disk.storage.apply(&[record]).unwrap();
         answers.remove(0).remove(0)
     }
@@ -227,35 +210,9 @@ impl TestState {
     }
 }
 
-/// A path from the root.
-pub fn target(path: &str) -> Target {
-    CleanPath::parse(path).unwrap().into()
-}
-
-/// Creates an empty file.
-pub fn create(path: &str) -> Op {
-    create_kind(path, NewKind::File)
-}
-
-/// Creates a directory.
-pub fn mkdir(path: &str) -> Op {
-    create_kind(path, NewKind::Directory)
-}
-
-fn create_kind(path: &str, kind: NewKind) -> Op {
-    Op::Client(ClientOp::Create {
-        target: target(path),
-        kind,
-        attributes: AttributeChange::default(),
-    })
-}
-
 /// Deletes a file, or a directory with everything below it.
 pub fn delete(path: &str) -> Op {
-    Op::Client(ClientOp::Delete {
-        target: target(path),
-        recursive: true,
-    })
+    remove(path, true)
 }
 
 /// Lets everything expire that was deleted or replaced.
@@ -268,15 +225,7 @@ pub fn expire_all() -> Op {
 
 /// Allocates blocks for a file as old clients do.
 pub fn allocate(path: &str, size: u64, plan: Option<AllocationPlan>) -> Op {
-    Op::Client(ClientOp::Allocate {
-        before: 0,
-        target: target(path),
-        size,
-        plan,
-        staged: false,
-        wishes: Default::default(),
-        block_checksums: Vec::new(),
-    })
+    Op::Client(allocation(target(path), size, plan, false))
 }
 
 /// Ends a write of an old client.
@@ -295,11 +244,7 @@ pub fn finalize(path: &str, inode: InodeId, size: u64) -> Op {
 
 /// DataServer `ds-N` at `host-N:800N`, with blocks of this cluster only.
 pub fn register_data_server(n: u32) -> Op {
-    Op::Upkeep(UpkeepOp::RegisterDataServer {
-        id: format!("ds-{n}"),
-        addr: format!("host-{n}:800{n}"),
-        own_from: ALL_OWN,
-    })
+    register_server(&format!("ds-{n}"), &format!("host-{n}:800{n}"))
 }
 
 /// Plans allocations with at least `at_least` of the DataServers that are healthy in `state`.

@@ -12,7 +12,7 @@ use minfs_proto::admin::Right;
 use minfs_proto::blocks::blocks_client::BlocksClient;
 use minfs_proto::blocks::{NewBlock, WriteRequest, WriteResult};
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
-use minfs_proto::dfs::{CopyBlockRequest, GetBlockLocationsRequest, WriteBlockMetadata};
+use minfs_proto::dfs::{CopyBlockRequest, WriteBlockMetadata};
 use minfs_proto::metadata::REQUEST_ID;
 use minfs_proto::v1::{Block, Finalize};
 use minfs_security::old_clients::address_for_old_clients;
@@ -23,6 +23,7 @@ use tonic::transport::Channel;
 use super::security::code;
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, connect_with, shared_turn};
+use crate::support::requests;
 use crate::support::wait::until;
 
 /// Not a power of two, so that the last block of an allocation is short.
@@ -40,16 +41,14 @@ struct Site {
 impl Site {
     async fn start() -> Site {
         let mut cluster = Cluster::new(Setup {
-            nodes: 1,
             cluster: "{ default_replication: 2 }",
             scheduler: "{ block_size: 300000, gc_interval: 1h }",
-            ..Setup::default()
+            ..Setup::with_nodes(1)
         });
         let servers = ["ds-0", "ds-1", "ds-2"].map(|id| (Role::DataServer, id));
         cluster.certify(&[&servers[..], &[(Role::User, "anna"), (Role::User, "bob")]].concat());
         cluster.secure_with_old_clients(Mode::Required, "[127.0.0.0/8]");
-        cluster.bootstrap(0);
-        cluster.complete().await;
+        cluster.form().await;
         let mut data = DataServers::new(cluster.servers(), 3);
         for n in 0..2 {
             data.start_secured(n, &cluster, Mode::Required, &ARGUMENTS);
@@ -212,11 +211,7 @@ async fn blocks_of_an_ended_write_are_deleted_at_once(site: &Site) {
     let tls = site.cluster.tls_of("anna", Mode::Required);
     let meta = MetaServerServiceClient::new(connect_with(&tls, &site.cluster.servers()));
     let allocate = async || {
-        let mut request = tonic::Request::new(GetBlockLocationsRequest {
-            path: "/plain".to_owned(),
-            size: 2 * BLOCK as i64,
-            staged: false,
-        });
+        let mut request = tonic::Request::new(requests::locations("/plain", 2 * BLOCK as i64));
         request
             .metadata_mut()
             .insert(REQUEST_ID, "plain".parse().unwrap());

@@ -31,11 +31,7 @@ async fn ends(cluster: &mut Cluster, n: usize, why: &str) {
 
 /// A stopped cluster.
 async fn stopped(nodes: usize) -> Cluster {
-    let mut cluster = Cluster::formed(Setup {
-        nodes,
-        ..Setup::default()
-    })
-    .await;
+    let mut cluster = Cluster::formed(Setup::with_nodes(nodes)).await;
     cluster.all().into_iter().for_each(|n| cluster.kill(n));
     cluster
 }
@@ -135,11 +131,7 @@ async fn a_copy_that_starts_first_and_a_directory_left_by_a_move_stop() {
 #[tokio::test]
 async fn a_copy_of_a_data_server_stops_also_while_its_original_restarts() {
     let _turn = shared_turn();
-    let cluster = Cluster::formed(Setup {
-        nodes: 1,
-        ..Setup::default()
-    })
-    .await;
+    let cluster = Cluster::formed(Setup::with_nodes(1)).await;
     let client = cluster.any_client().await;
     let mut data = DataServers::new(cluster.servers(), 3);
     let logged = async |data: &DataServers, n, text: &str, times| {
@@ -197,11 +189,7 @@ async fn a_meta_server_clone_that_finds_itself_at_the_address_of_its_original_st
 #[tokio::test]
 async fn a_data_server_clone_that_finds_itself_at_the_address_of_its_original_stops() {
     let _turn = shared_turn();
-    let cluster = Cluster::formed(Setup {
-        nodes: 1,
-        ..Setup::default()
-    })
-    .await;
+    let cluster = Cluster::formed(Setup::with_nodes(1)).await;
     let mut data = DataServers::new(cluster.servers(), 2);
     data.start(0);
     data.alive(&cluster.any_client().await, 1).await;
@@ -240,11 +228,7 @@ async fn until_served(data: &DataServers, n: usize, before: &str) -> String {
 #[tokio::test]
 async fn an_old_directory_does_not_replace_a_moved_data_server_that_restarts() {
     let _turn = shared_turn();
-    let cluster = Cluster::formed(Setup {
-        nodes: 3,
-        ..Setup::default()
-    })
-    .await;
+    let cluster = Cluster::formed(Setup::with_nodes(3)).await;
     let client = cluster.any_client().await;
     let mut data = DataServers::new(cluster.servers(), 2);
     let often = ["--heartbeat-interval", "200ms"];
@@ -277,9 +261,8 @@ async fn an_old_directory_does_not_replace_a_moved_data_server_that_restarts() {
 async fn a_stale_clone_locks_no_acknowledged_block_out() {
     let _turn = shared_turn();
     let mut cluster = Cluster::formed(Setup {
-        nodes: 1,
         cluster: "{ default_replication: 1, heartbeat_timeout: 2s, permanent_down_threshold: 3s }",
-        ..Setup::default()
+        ..Setup::with_nodes(1)
     })
     .await;
     let (client, servers, local) = (

@@ -46,16 +46,13 @@ async fn site_of(
     arguments: fn(usize) -> Vec<&'static str>,
 ) -> (Cluster, Client, DataServers) {
     let mut cluster = Cluster::new(Setup {
-        nodes,
         scheduler,
         history: "{ keep: 0 }",
-        ..Setup::default()
+        ..Setup::with_nodes(nodes)
     });
     cluster.certify(&["ds-0", "ds-1", "ds-2", "ds-3", "ds-4", "ds-5"].map(|id| (Role::DataServer, id)));
     cluster.secure(Mode::Required);
-    cluster.bootstrap(0);
-    (1..nodes).for_each(|n| cluster.start(n));
-    cluster.complete().await;
+    cluster.form().await;
     let client = cluster.any_client().await;
     until_newest_format(&client).await;
     let mut data = DataServers::new(cluster.servers(), 6);

@@ -117,9 +117,8 @@ async fn no_port_is_locked_by_silent_connections_or_by_a_lack_of_descriptors() {
     let _turn = shared_turn();
     allow_open_files();
     let cluster = Cluster::formed(Setup {
-        nodes: 1,
         server: "{ max_connections: 16 }",
-        ..Setup::default()
+        ..Setup::with_nodes(1)
     })
     .await;
     let data = DataServers::started(&cluster, 1).await;

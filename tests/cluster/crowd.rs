@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
-use minfs_proto::dfs::{CreateNodeRequest, FileType, GetLeaderRequest, GetNodeInfoRequest};
+use minfs_proto::dfs::{FileType, GetLeaderRequest, GetNodeInfoRequest};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -21,6 +21,7 @@ use tonic::{Code, Status};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, turn};
 use crate::support::http2::{self, HEADERS, PING, PREFACE, SETTINGS, frame};
 use crate::support::memory::{Memory, memory};
+use crate::support::requests;
 use crate::support::wait::until;
 
 /// The number of all connections. Those that are not busy are silent.
@@ -226,12 +227,7 @@ async fn work(
                 if asked >= end {
                     break;
                 }
-                let created = client
-                    .create_node(CreateNodeRequest {
-                        path: path.clone(),
-                        r#type: FileType::File.into(),
-                    })
-                    .await;
+                let created = client.create_node(requests::create(&path, FileType::File)).await;
                 let created = seen.note(asked, created.map(|_| ()), pause).await;
                 let asked = Instant::now();
                 let path = if created { path } else { directory.to_owned() };
@@ -430,10 +426,7 @@ async fn connections_beyond_the_limit_are_refused_at_once_except_those_of_peers(
         client.get_node_info(stat()).await.unwrap();
     }
     for n in 0..20 {
-        let request = CreateNodeRequest {
-            path: format!("/d/{n}"),
-            r#type: FileType::File.into(),
-        };
+        let request = requests::create(&format!("/d/{n}"), FileType::File);
         through_follower.create_node(request).await.unwrap();
     }
     // When a connection is closed, the server accepts another one.

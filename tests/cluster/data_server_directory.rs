@@ -16,17 +16,10 @@ async fn says(data: &DataServers, n: usize, status: u16, text: &str) {
     .await;
 }
 
-fn one_node() -> Setup {
-    Setup {
-        nodes: 1,
-        ..Setup::default()
-    }
-}
-
 #[tokio::test]
 async fn an_empty_directory_waits_for_its_disk_or_for_one_command() {
     let _turn = shared_turn();
-    let cluster = Cluster::formed(one_node()).await;
+    let cluster = Cluster::formed(Setup::with_nodes(1)).await;
     let servers = cluster.servers();
     let mut data = DataServers::started(&cluster, 3).await;
     for n in 0..3 {
@@ -61,7 +54,7 @@ async fn an_empty_directory_waits_for_its_disk_or_for_one_command() {
 #[tokio::test]
 async fn a_data_server_finds_an_added_meta_server_after_its_restart() {
     let _turn = shared_turn();
-    let mut cluster = Cluster::formed(one_node()).await;
+    let mut cluster = Cluster::formed(Setup::with_nodes(1)).await;
     let mut data = DataServers::started(&cluster, 1).await;
     let new = cluster.start_new().await;
     let address = cluster.node(new).grpc_addr.clone();

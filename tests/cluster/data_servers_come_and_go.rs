@@ -8,12 +8,13 @@ use std::time::Instant;
 
 use etcd_client::GetOptions;
 use minfs_dataserver::testing::WITH_FILE;
-use minfs_proto::dfs::{DataServerMsg, GetBlockLocationsRequest};
+use minfs_proto::dfs::DataServerMsg;
 
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::etcd::Etcd;
 use crate::support::minfs::{done, ended, got, minfs, put};
+use crate::support::requests;
 use crate::support::wait::until;
 
 fn patient() -> Setup {
@@ -40,11 +41,7 @@ impl Stream<'_> {
         let mut node = self.cluster.raw(self.at);
         for _ in 0..count {
             self.files += 1;
-            let request = GetBlockLocationsRequest {
-                path: format!("/f{}", self.files),
-                size: 1,
-                ..Default::default()
-            };
+            let request = requests::locations(&format!("/f{}", self.files), 1);
             let answer = node.get_block_locations(request).await.unwrap();
             let blocks = answer.into_inner().block_locations;
             named.extend(blocks.into_iter().flat_map(|block| block.locations));

@@ -8,18 +8,17 @@ use std::process::{self, Child, Stdio};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use minfs::domain::command::{AttributeChange, ClientOp, Command, NewKind, Op};
 use minfs::domain::tables::ReadTables;
-use minfs::encoding::encode_batch;
-use minfs::storage::{LogRecord, RecordContent, Storage, StorageOptions};
-use minfs_proto::dfs::{CreateNodeRequest, DeleteNodeRequest, FileType, GetNodeInfoRequest};
+use minfs::storage::{LogRecord, Storage};
+use minfs_proto::dfs::{FileType, GetNodeInfoRequest};
 use minfs_proto::ids::InodeId;
-use minfs_proto::path::CleanPath;
-use minfs_proto::{raft as pb, v1};
+use minfs_proto::v1;
+use minfs_state::storage::testing::{command_at, log_record, storage_options, touch};
 use tonic::{Code, Status};
 
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn, turn};
 use crate::support::load::{Load, list};
+use crate::support::requests;
 use crate::support::small_disk::SmallDisk;
 use crate::support::wait::until;
 
@@ -41,11 +40,7 @@ async fn on_small_disks(database: &'static str) -> Option<(Cluster, Vec<SmallDis
     for n in cluster.all() {
         disks.push(SmallDisk::mount(cluster.data_dir(n), 64)?);
     }
-    cluster.bootstrap(0);
-    for n in 1..cluster.len() {
-        cluster.start(n);
-    }
-    cluster.complete().await;
+    cluster.form().await;
     // The leader writes an entry for this by itself. A follower without space could not take it.
     let leader = cluster.leader().await;
     cluster.logged(leader, "so the state uses it from now on").await;
@@ -53,10 +48,7 @@ async fn on_small_disks(database: &'static str) -> Option<(Cluster, Vec<SmallDis
 }
 
 async fn create(cluster: &Cluster, n: usize, path: &str) -> Result<(), Status> {
-    let request = CreateNodeRequest {
-        path: path.to_owned(),
-        r#type: FileType::File as i32,
-    };
+    let request = requests::create(path, FileType::File);
     cluster.raw(n).create_node(request).await.map(drop)
 }
 
@@ -286,9 +278,8 @@ async fn a_node_whose_log_write_fails_on_a_full_disk_stops_and_recovers() {
 async fn a_full_state_refuses_new_files_until_some_are_deleted() {
     let _turn = shared_turn();
     let mut cluster = Cluster::formed(Setup {
-        nodes: 1,
         database: "{ map_size: 1MiB, min_free_space: 1MiB }",
-        ..Setup::default()
+        ..Setup::with_nodes(1)
     })
     .await;
     let leader = cluster.leader().await;
@@ -313,10 +304,7 @@ async fn a_full_state_refuses_new_files_until_some_are_deleted() {
     }
     takes_writes(&mut cluster, leader, false).await;
     stat(&cluster, leader, &path(0, 0)).await.unwrap();
-    let delete = DeleteNodeRequest {
-        path: "/d".to_owned(),
-        recursive: true,
-    };
+    let delete = requests::delete("/d", true);
     cluster.raw(leader).delete_node(delete).await.unwrap();
     // The records are removed after the delete was answered.
     until("there is room again", EVENTUALLY, async || {
@@ -327,29 +315,10 @@ async fn a_full_state_refuses_new_files_until_some_are_deleted() {
 
 /// One log entry that creates many files with long names.
 fn files(index: u64) -> LogRecord {
-    let commands = (0..200).map(|number| Command {
-        max_file_size: None,
-        tenure: None,
-        time_ms: 1,
-        request_id: None,
-        digest: 0,
-        caller: Default::default(),
-        op: Op::Client(ClientOp::Create {
-            target: CleanPath::parse(&format!("/{index}-{number}-{}", "x".repeat(200)))
-                .unwrap()
-                .into(),
-            kind: NewKind::File,
-            attributes: AttributeChange::default(),
-        }),
-    });
+    let commands =
+        (0..200).map(|number| command_at(1, touch(&format!("/{index}-{number}-{}", "x".repeat(200)))));
     let commands: Vec<_> = commands.collect();
-    LogRecord {
-        log_id: pb::LogId {
-            leader: Some(pb::LeaderId { term: 1, node: 1 }),
-            index,
-        },
-        content: RecordContent::Batch(encode_batch(&commands)),
-    }
+    log_record(index, &commands)
 }
 
 #[test]
@@ -358,12 +327,7 @@ fn a_transaction_or_snapshot_that_fails_for_lack_of_space_changes_nothing() {
     let Some(disk) = SmallDisk::mount(dir.path(), 16) else {
         return;
     };
-    let mut storage = Storage::open(&StorageOptions {
-        dir: dir.path().to_owned(),
-        map_size: 1 << 30,
-        verify: true,
-    })
-    .unwrap();
+    let mut storage = Storage::open(&storage_options(dir.path(), 1 << 30)).unwrap();
     for index in 1..=20 {
         storage.apply(&[files(index)]).unwrap();
     }
@@ -422,10 +386,7 @@ impl Drop for Killed {
 #[tokio::test]
 async fn with_limited_address_space_the_state_uses_a_smaller_map() {
     let _turn = shared_turn();
-    let cluster = Cluster::new(Setup {
-        nodes: 1,
-        ..Setup::default()
-    });
+    let cluster = Cluster::new(Setup::with_nodes(1));
     let node = cluster.node(0);
     let port = |addr: &str| addr.rsplit_once(':').unwrap().1.to_owned();
     let log = cluster.dir().join("limited.log");

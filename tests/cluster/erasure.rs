@@ -32,15 +32,13 @@ async fn until_coded(client: &Client, bytes: std::ops::RangeInclusive<u64>) {
 async fn every_reader_bears_each_loss_of_two_shards() {
     let _turn = shared_turn();
     let mut cluster = Cluster::new(Setup {
-        nodes: 1,
         scheduler: "{ block_size: 1500000, erasure_delay: 0s, fsck_interval: 1s }",
         history: "{ keep: 0 }",
-        ..Setup::default()
+        ..Setup::with_nodes(1)
     });
     cluster.certify(&["ds-0", "ds-1", "ds-2", "ds-3", "ds-4", "ds-5"].map(|id| (Role::DataServer, id)));
     cluster.secure_with_old_clients(Mode::Required, "[127.0.0.0/8]");
-    cluster.bootstrap(0);
-    cluster.complete().await;
+    cluster.form().await;
     let client = cluster.any_client().await;
     until_newest_format(&client).await;
     cluster.add_user("legacy", "/", Right::Write).await;

@@ -304,15 +304,13 @@ async fn a_single_server_notices_that_its_backups_are_gone() {
     let _turn = shared_turn();
     let place = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::new(Setup {
-        nodes: 1,
         backup: format!(
             "{{ to: '{}', every: 5m, with_content: true }}",
             place.path().display()
         ),
-        ..Setup::default()
+        ..Setup::with_nodes(1)
     });
-    cluster.bootstrap(0);
-    cluster.complete().await;
+    cluster.form().await;
     let monitoring = cluster.node(0).monitoring();
     until("there is a backup", EVENTUALLY, async || {
         metric(&monitoring, "minfs_backup_age_seconds").await

@@ -12,10 +12,7 @@ use tonic::transport::Channel;
 use crate::support::cluster::{Cluster, Setup, shared_turn};
 
 fn target(path: &str) -> Option<Target> {
-    Some(Target {
-        directory: 0,
-        path: path.to_owned(),
-    })
+    Some(path.into())
 }
 
 fn create(path: &str, kind: Kind) -> Op {

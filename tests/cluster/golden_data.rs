@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::data_servers::Fleet;
+use crate::support::requests;
 use crate::support::wait::until;
 use minfs::encoding::FORMAT;
 use minfs_proto::dfs::{
-    CreateNodeRequest, DeleteNodeRequest, FileType, FinalizeWriteRequest, GetBlockLocationsRequest,
-    GetBlockLocationsResponse, GetNodeInfoRequest, ListDirectoryRequest, StatInfo,
+    FileType, GetBlockLocationsResponse, GetNodeInfoRequest, ListDirectoryRequest, StatInfo,
 };
 use minfs_proto::v1;
 use minfs_proto::v1::file_system_client::FileSystemClient;
@@ -26,12 +26,11 @@ const BLOCK: i64 = 4 << 20;
 /// frequent.
 fn setup() -> Setup {
     Setup {
-        nodes: 1,
         names: vec!["golden"],
         snapshot_interval: "100ms",
         snapshot_threshold: 40,
         cluster: "{ permanent_down_threshold: 1h }",
-        ..Setup::default()
+        ..Setup::with_nodes(1)
     }
 }
 
@@ -52,28 +51,19 @@ fn copy(from: &Path, to: &Path) {
 }
 
 async fn create(cluster: &Cluster, path: &str, kind: FileType) {
-    let request = CreateNodeRequest {
-        path: path.to_owned(),
-        r#type: kind.into(),
-    };
+    let request = requests::create(path, kind);
     cluster.raw(0).create_node(request).await.unwrap();
 }
 
 async fn delete(cluster: &Cluster, path: &str) {
-    let request = DeleteNodeRequest {
-        path: path.to_owned(),
-        recursive: true,
-    };
+    let request = requests::delete(path, true);
     cluster.raw(0).delete_node(request).await.unwrap();
 }
 
 /// Brings a deleted directory back.
 async fn restore(cluster: &Cluster, path: &str) {
     let restore = v1::Restore {
-        from: Some(v1::Target {
-            directory: 0,
-            path: path.to_owned(),
-        }),
+        from: Some(path.into()),
         to: None,
     };
     let request = v1::ChangeRequest {
@@ -87,24 +77,14 @@ async fn restore(cluster: &Cluster, path: &str) {
 }
 
 async fn locations(cluster: &Cluster, path: &str, size: i64) -> GetBlockLocationsResponse {
-    let request = GetBlockLocationsRequest {
-        path: path.to_owned(),
-        size,
-        ..GetBlockLocationsRequest::default()
-    };
+    let request = requests::locations(path, size);
     let answer = cluster.raw(0).get_block_locations(request).await;
     answer.unwrap().into_inner()
 }
 
 async fn write(cluster: &Cluster, path: &str, size: i64, md5: &str) {
     let inode = locations(cluster, path, size).await.inode;
-    let request = FinalizeWriteRequest {
-        path: path.to_owned(),
-        inode,
-        size,
-        md5: md5.to_owned(),
-        ..FinalizeWriteRequest::default()
-    };
+    let request = requests::finalize(path, inode, size, md5);
     cluster.raw(0).finalize_write(request).await.unwrap();
 }
 
@@ -223,8 +203,7 @@ async fn data_in_an_older_format_stop_the_start_and_stay_as_they_are() {
 async fn write_golden_data() {
     let _turn = shared_turn();
     let mut cluster = Cluster::new(setup());
-    cluster.bootstrap(0);
-    cluster.complete().await;
+    cluster.form().await;
     let fleet = Fleet::start(&cluster, 4).await;
     for path in [
         "/docs",

@@ -2,10 +2,10 @@
 //! DataServers get them as soon as they are there.
 
 use minfs_client::files::{Content, Files, TransferOptions};
-use minfs_proto::dfs::GetBlockLocationsRequest;
 
 use crate::support::blocks::{DataServers, content, impatient, read_block};
 use crate::support::cluster::{Cluster, EVENTUALLY, shared_turn};
+use crate::support::requests;
 use crate::support::wait::until;
 
 /// From one byte to the largest content that a MetaServer takes.
@@ -19,10 +19,7 @@ async fn put(files: &Files, path: &str, bytes: &[u8]) {
 
 /// Reads a file as the first clients do: from the first DataServer that a MetaServer names.
 async fn read_by_old_client(cluster: &Cluster, path: &str) -> Vec<u8> {
-    let request = GetBlockLocationsRequest {
-        path: path.to_owned(),
-        ..GetBlockLocationsRequest::default()
-    };
+    let request = requests::locations(path, 0);
     let mut server = cluster.raw(cluster.running()[0]);
     let located = server.get_block_locations(request).await.unwrap().into_inner();
     let [block] = &located.block_locations[..] else {

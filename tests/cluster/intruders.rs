@@ -35,15 +35,10 @@ struct Site {
 
 impl Site {
     async fn start() -> Site {
-        let mut cluster = Cluster::new(Setup {
-            nodes: 1,
-            cluster: "{ default_replication: 1 }",
-            ..Setup::default()
-        });
+        let mut cluster = Cluster::new(Setup::unreplicated());
         cluster.certify(&[(Role::DataServer, "ds-0"), (Role::Gateway, "gateway")]);
         cluster.secure(Mode::Required);
-        cluster.bootstrap(0);
-        cluster.complete().await;
+        cluster.form().await;
         let records = ["record.log", "ds-record.log"].map(|name| Record {
             path: cluster.dir().join(name),
             seen: 0,

@@ -16,17 +16,12 @@ async fn servers_are_reached_over_ipv6_and_show_when_certificates_expire() {
     if !ipv6_or_skip() {
         return;
     }
-    let mut cluster = Cluster::new(Setup {
-        nodes: 2,
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::new(Setup::with_nodes(2));
     cluster.certify(&[(Role::DataServer, "ds0"), (Role::DataServer, "ds1")]);
     cluster.move_node(0, "[::1]");
     cluster.move_node(1, "[::1]");
     cluster.secure(Mode::Required);
-    cluster.bootstrap(0);
-    cluster.start(1);
-    cluster.complete().await;
+    cluster.form().await;
     let mut data = DataServers::new(cluster.servers(), 2);
     let on_ipv6 = |address: String| format!("[::1]:{}", address.rsplit_once(':').unwrap().1);
     for n in 0..2 {

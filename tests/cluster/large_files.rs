@@ -4,7 +4,7 @@ use futures::TryStreamExt;
 use minfs_client::Operation;
 use minfs_client::files::{Files, Opened, TransferOptions};
 use minfs_proto::blocks::PAGE_BLOCKS;
-use minfs_proto::dfs::{FileType, GetBlockLocationsRequest, GetNodeInfoRequest, GetReplicationInfoRequest};
+use minfs_proto::dfs::{FileType, GetNodeInfoRequest, GetReplicationInfoRequest};
 use minfs_proto::v1::file_system_client::FileSystemClient;
 use minfs_proto::v1::{LocateRequest, Put, Replace};
 use tonic::Code;
@@ -14,14 +14,14 @@ use crate::support::claims::{claim, repeat};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::memory::{Memory, memory};
 use crate::support::minfs::{done, ended, got, minfs};
+use crate::support::requests;
 use crate::support::wait::until;
 
 async fn one_node() -> (Cluster, DataServers) {
     let setup = Setup {
-        nodes: 1,
         server: "{ request_timeout: 60s }",
         cluster: "{ default_replication: 1, max_file_size: 1125899906842624 }",
-        ..Setup::default()
+        ..Setup::with_nodes(1)
     };
     let cluster = Cluster::formed(setup).await;
     let data_servers = DataServers::started(&cluster, 1).await;
@@ -52,10 +52,7 @@ async fn a_file_of_625_tib_is_read_in_pages_checked_and_deleted() {
     };
     assert_eq!(locate("/a").await.unwrap().into_inner().blocks.len(), 16_384);
     let (mut old, path) = (cluster.raw(0), || "/c".to_owned());
-    let blocks = GetBlockLocationsRequest {
-        path: path(),
-        ..GetBlockLocationsRequest::default()
-    };
+    let blocks = requests::locations(&path(), 0);
     for refused in [
         locate("/c").await.map(drop),
         old.get_block_locations(blocks).await.map(drop),

@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, FutureExt, join_all};
 use minfs_proto::admin::Role;
-use minfs_proto::dfs::{CreateNodeRequest, FileType, GetLeaderRequest, GetNodeInfoRequest};
+use minfs_proto::dfs::{FileType, GetLeaderRequest, GetNodeInfoRequest};
 use tonic::{Code, Status};
 
 use crate::support::cluster::{Cluster, EVENTUALLY, FAILOVER, Setup, turn};
 use crate::support::load::{Load, list};
 use crate::support::network::Network;
+use crate::support::requests;
 use crate::support::wait::until;
 
 /// The server's time limit of 5 s, and some extra time for a busy machine.
@@ -29,10 +30,7 @@ fn asks(cluster: &Cluster, n: usize, name: &str) -> Vec<Answer> {
         async move {
             let begun = Instant::now();
             if number % 2 == 0 {
-                let request = CreateNodeRequest {
-                    path: path.clone(),
-                    r#type: FileType::File as i32,
-                };
+                let request = requests::create(&path, FileType::File);
                 let answer = client.create_node(request).await.map(drop);
                 (format!("the write of {path}"), begun.elapsed(), answer)
             } else {

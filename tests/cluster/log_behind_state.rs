@@ -2,21 +2,12 @@
 //! their disks and its own slow disk has not. After the restart, these entries do not depend on the state alone.
 
 use std::fs;
-use std::path::Path;
 
 use minfs_proto::dfs::FileType;
 
-use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
+use crate::support::cluster::{Cluster, EVENTUALLY, Setup, copy_directory, shared_turn};
 use crate::support::load::list;
 use crate::support::wait::until;
-
-fn copy_dir(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
-    }
-}
 
 #[tokio::test]
 async fn entries_missing_in_the_log_are_saved_in_a_snapshot_before_new_entries_are_appended() {
@@ -49,7 +40,7 @@ async fn entries_missing_in_the_log_are_saved_in_a_snapshot_before_new_entries_a
     cluster.kill(follower);
     let log = cluster.data_dir(follower).join("raft/log");
     let aside = cluster.dir().join("log-aside");
-    copy_dir(&log, &aside);
+    copy_directory(&log, &aside);
     cluster.start(follower);
     cluster.level().await;
     for n in 0..5 {
@@ -61,7 +52,7 @@ async fn entries_missing_in_the_log_are_saved_in_a_snapshot_before_new_entries_a
     cluster.level().await;
     cluster.kill(follower);
     fs::remove_dir_all(&log).unwrap();
-    copy_dir(&aside, &log);
+    copy_directory(&aside, &log);
 
     cluster.start(follower);
     cluster.logged(follower, "taking a snapshot of the state").await;

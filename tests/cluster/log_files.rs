@@ -72,10 +72,7 @@ async fn rotate(process: u32, log: &Path, to: &Path) {
 #[tokio::test]
 async fn sighup_reopens_the_log_file_and_no_line_is_lost() {
     let _turn = shared_turn();
-    let mut cluster = Cluster::new(Setup {
-        nodes: 1,
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::new(Setup::with_nodes(1));
     let config = fs::read_to_string(cluster.dir().join("config.yaml")).unwrap();
     let logging = format!("level: {LEVEL:?}, file: logs/meta.log");
     let config = config.replace("level: info, file: \"\"", &logging);
@@ -123,11 +120,7 @@ async fn sighup_reopens_the_log_file_and_no_line_is_lost() {
 #[tokio::test]
 async fn sighup_changes_nothing_without_a_log_file() {
     let _turn = shared_turn();
-    let mut cluster = Cluster::formed(Setup {
-        nodes: 1,
-        ..Setup::default()
-    })
-    .await;
+    let mut cluster = Cluster::formed(Setup::with_nodes(1)).await;
     let mut data_server = Process::data_server(&cluster, "ds", &[]);
     until("the DataServer logs", EVENTUALLY, async || {
         (!data_server.stderr().is_empty()).then_some(())
@@ -154,10 +147,7 @@ async fn sighup_changes_nothing_without_a_log_file() {
 #[tokio::test]
 async fn a_metaserver_starts_in_a_read_only_working_directory() {
     let _turn = shared_turn();
-    let cluster = Cluster::new(Setup {
-        nodes: 1,
-        ..Setup::default()
-    });
+    let cluster = Cluster::new(Setup::with_nodes(1));
     let config = fs::read_to_string(cluster.dir().join("config.yaml")).unwrap();
     let config: String = config
         .lines()

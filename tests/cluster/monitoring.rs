@@ -196,10 +196,7 @@ async fn a_gateway_is_ready_while_a_meta_server_answers_and_counts_its_requests(
 #[tokio::test]
 async fn a_taken_port_stops_a_start_only_if_it_is_configured() {
     let _turn = shared_turn();
-    let mut cluster = Cluster::new(Setup {
-        nodes: 1,
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::new(Setup::with_nodes(1));
     let addr = cluster.node(0).monitoring();
     let _taken = std::net::TcpListener::bind(&addr).unwrap();
     let port = addr.rsplit(':').next().unwrap();
@@ -207,8 +204,7 @@ async fn a_taken_port_stops_a_start_only_if_it_is_configured() {
     let ended = until("the node stops", EVENTUALLY, async || cluster.ended(0)).await;
     assert!(!ended.success());
     assert!(cluster.log(0).contains("(monitoring.port)"), "{}", cluster.log(0));
-    cluster.bootstrap(0);
-    cluster.complete().await;
+    cluster.form().await;
     assert!(
         cluster.log(0).contains("no /metrics: cannot listen on"),
         "{}",
@@ -343,10 +339,7 @@ async fn a_slow_request_is_logged_with_what_it_waited_for() {
     let config = cluster.dir().join("config.yaml");
     let text = std::fs::read_to_string(&config).unwrap();
     std::fs::write(&config, format!("{text}monitoring: {{ slow_request: 300ms }}\n")).unwrap();
-    cluster.bootstrap(0);
-    cluster.start(1);
-    cluster.start(2);
-    let leader = cluster.complete().await;
+    let leader = cluster.form().await;
     let others = cluster.others(leader);
     // Without a majority the change stays in the log, until the client or the leader gives up.
     for n in &others {

@@ -5,9 +5,8 @@ use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, FutureExt, join_all};
 use minfs_proto::dfs::{
-    CreateNodeRequest, DeleteNodeRequest, FileType, FinalizeWriteRequest, GetBlockLocationsRequest,
-    GetClusterInfoRequest, GetLeaderRequest, GetNodeInfoRequest, GetReplicationInfoRequest, HeartbeatRequest,
-    ListDirectoryRequest,
+    FileType, GetClusterInfoRequest, GetLeaderRequest, GetNodeInfoRequest, GetReplicationInfoRequest,
+    HeartbeatRequest, ListDirectoryRequest,
 };
 use tonic::{Code, Status};
 use tonic_health::pb::HealthCheckRequest;
@@ -17,6 +16,7 @@ use tonic_health::pb::health_client::HealthClient;
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, turn};
 use crate::support::data_servers::Fleet;
 use crate::support::load::list;
+use crate::support::requests;
 use crate::support::wait::until;
 
 /// The server's time limit of 5 s, and some extra time for a busy machine.
@@ -51,44 +51,11 @@ async fn answers(cluster: &Cluster, n: usize) -> Vec<(&'static str, Duration, Re
         }};
     }
     let asked = [
-        ask!(
-            create_node,
-            CreateNodeRequest {
-                path: "/new".to_owned(),
-                r#type: FileType::File as i32
-            }
-        ),
-        ask!(
-            delete_node,
-            DeleteNodeRequest {
-                path: path(),
-                recursive: false
-            }
-        ),
-        ask!(
-            get_block_locations,
-            GetBlockLocationsRequest {
-                path: path(),
-                size: 0,
-                ..GetBlockLocationsRequest::default()
-            }
-        ),
-        ask!(
-            get_block_locations,
-            GetBlockLocationsRequest {
-                path: path(),
-                size: 1 << 20,
-                ..GetBlockLocationsRequest::default()
-            }
-        ),
-        ask!(
-            finalize_write,
-            FinalizeWriteRequest {
-                path: path(),
-                inode: 2,
-                ..FinalizeWriteRequest::default()
-            }
-        ),
+        ask!(create_node, requests::create("/new", FileType::File)),
+        ask!(delete_node, requests::delete(&path(), false)),
+        ask!(get_block_locations, requests::locations(&path(), 0)),
+        ask!(get_block_locations, requests::locations(&path(), 1 << 20)),
+        ask!(finalize_write, requests::finalize(&path(), 2, 0, "")),
         ask!(get_node_info, GetNodeInfoRequest { path: path() }),
         ask!(list_directory, ListDirectoryRequest { path: "/".to_owned() }),
         ask!(get_replication_info, GetReplicationInfoRequest { path: path() }),

@@ -7,8 +7,7 @@ use minfs_client::files::{Files, TransferOptions};
 use minfs_dataserver::testing::{metadata, peer, read, write};
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
 use minfs_proto::dfs::{
-    CreateNodeRequest, DeleteNodeRequest, FileType, FinalizeWriteRequest, GetBlockLocationsRequest,
-    GetNodeInfoRequest, GetReplicationInfoRequest, ListDirectoryRequest, StatInfo,
+    FileType, GetNodeInfoRequest, GetReplicationInfoRequest, ListDirectoryRequest, StatInfo,
 };
 use minfs_proto::v1;
 use minfs_proto::v1::file_system_client::FileSystemClient;
@@ -20,6 +19,7 @@ use tonic::{Code, Status};
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::minfs::{done, got};
+use crate::support::requests;
 use crate::support::s3_gateway::{self, Gateway};
 use crate::support::wait::until;
 
@@ -30,21 +30,14 @@ struct Sdk(MetaServerServiceClient<Channel>);
 
 impl Sdk {
     async fn create(&self, path: &str, kind: FileType) -> Result<(), Status> {
-        let request = CreateNodeRequest {
-            path: path.to_owned(),
-            r#type: kind.into(),
-        };
+        let request = requests::create(path, kind);
         self.0.clone().create_node(request).await.map(drop)
     }
 
     /// Writes a new file. The client cuts it into blocks of 4 MiB, whatever the server thinks.
     async fn write(&self, path: &str, bytes: &[u8]) {
         self.create(path, FileType::File).await.unwrap();
-        let request = GetBlockLocationsRequest {
-            path: path.to_owned(),
-            size: bytes.len() as i64,
-            ..GetBlockLocationsRequest::default()
-        };
+        let request = requests::locations(path, bytes.len() as i64);
         let allocated = self.0.clone().get_block_locations(request).await.unwrap();
         let allocated = allocated.into_inner();
         let blocks = &allocated.block_locations;
@@ -54,13 +47,12 @@ impl Sdk {
             let written = write(&peer(all[0]), metadata(block.block_id, &all), data).await;
             assert!(written.unwrap().success);
         }
-        let request = FinalizeWriteRequest {
-            path: path.to_owned(),
-            inode: allocated.inode,
-            size: bytes.len() as i64,
-            md5: format!("{:032x}", bytes.len()),
-            ..FinalizeWriteRequest::default()
-        };
+        let request = requests::finalize(
+            path,
+            allocated.inode,
+            bytes.len() as i64,
+            &format!("{:032x}", bytes.len()),
+        );
         self.0.clone().finalize_write(request).await.unwrap();
     }
 
@@ -71,11 +63,7 @@ impl Sdk {
 
     async fn try_to_read(&self, path: &str) -> Result<Vec<u8>, Status> {
         let size = self.stat(path).await?.size;
-        let request = GetBlockLocationsRequest {
-            path: path.to_owned(),
-            size,
-            ..GetBlockLocationsRequest::default()
-        };
+        let request = requests::locations(path, size);
         let located = self.0.clone().get_block_locations(request).await?;
         let mut bytes = vec![0; size as usize];
         // The client computes where the content of a block is.
@@ -112,10 +100,7 @@ impl Sdk {
     }
 
     async fn delete(&self, path: &str) -> Result<(), Status> {
-        let request = DeleteNodeRequest {
-            path: path.to_owned(),
-            recursive: false,
-        };
+        let request = requests::delete(path, false);
         self.0.clone().delete_node(request).await.map(drop)
     }
 
@@ -143,10 +128,7 @@ async fn change(cluster: &Cluster, n: usize, operation: Op) {
 }
 
 fn target(path: &str) -> Option<v1::Target> {
-    Some(v1::Target {
-        directory: 0,
-        path: path.to_owned(),
-    })
+    Some(path.into())
 }
 
 async fn link(cluster: &Cluster, n: usize, path: &str, to: &str) {

@@ -12,11 +12,10 @@ use std::time::{Duration, Instant};
 
 use minfs_client::host_port;
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
-use minfs_proto::dfs::{
-    CreateNodeRequest, DeleteNodeRequest, FileType, GetLeaderRequest, GetNodeInfoRequest,
-};
+use minfs_proto::dfs::{CreateNodeRequest, FileType, GetLeaderRequest, GetNodeInfoRequest};
 
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, connect, turn};
+use crate::support::requests;
 use crate::support::wait::until;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -122,11 +121,7 @@ impl OldClient {
             .await;
             self.call("delete", false, async |meta| {
                 let recursive = false;
-                meta.delete_node(DeleteNodeRequest {
-                    path: path.clone(),
-                    recursive,
-                })
-                .await
+                meta.delete_node(requests::delete(&path, recursive)).await
             })
             .await;
         }

@@ -1,8 +1,8 @@
 //! A DataServer that knows neither encryption nor tickets works in a secured cluster, if the operator names it.
 
 use minfs_proto::admin::Right;
+use minfs_proto::dfs::HeartbeatRequest;
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
-use minfs_proto::dfs::{GetBlockLocationsRequest, HeartbeatRequest};
 use minfs_security::old_clients::address_for_old_clients;
 use minfs_security::{Mode, Role};
 use tonic::Code;
@@ -10,6 +10,7 @@ use tonic::Code;
 use crate::support::blocks::{DataServers, content, impatient, read_block};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, connect, shared_turn};
 use crate::support::minfs::done;
+use crate::support::requests;
 use crate::support::wait::until;
 
 #[tokio::test]
@@ -22,8 +23,7 @@ async fn it_takes_serves_and_repairs_blocks_and_gets_no_keys() {
     });
     cluster.certify(&[(Role::DataServer, "ds-0")]);
     cluster.secure_with_old_clients(Mode::Required, "[127.0.0.0/8]");
-    cluster.bootstrap(0);
-    cluster.complete().await;
+    cluster.form().await;
     cluster.add_user("legacy", "/", Right::Read).await;
     let old_port = address_for_old_clients(&cluster.servers());
     let (mut data, admin) = (DataServers::new(old_port.clone(), 2), cluster.any_client().await);
@@ -61,10 +61,7 @@ async fn it_takes_serves_and_repairs_blocks_and_gets_no_keys() {
 
     let mut old_client = MetaServerServiceClient::new(connect(&old_port));
     let located = old_client
-        .get_block_locations(GetBlockLocationsRequest {
-            path: "/file".to_owned(),
-            ..Default::default()
-        })
+        .get_block_locations(requests::locations("/file", 0))
         .await;
     let block = located.unwrap().into_inner().block_locations.remove(0);
     assert_eq!(block.locations.len(), 2);

@@ -11,9 +11,8 @@ async fn the_one_node_that_reaches_a_majority_is_elected() {
     let _turn = shared_turn();
     let Some(network) = Network::new(5) else { return };
     let mut cluster = Cluster::formed(Setup {
-        nodes: 5,
         places: network.places(),
-        ..Setup::default()
+        ..Setup::with_nodes(5)
     })
     .await;
     let leader = cluster.leader().await;

@@ -3,8 +3,8 @@
 use minfs_client::files::{Files, TransferOptions};
 use minfs_client::{Client, Kind, Operation, Outcome};
 use minfs_proto::admin::Right;
+use minfs_proto::dfs::GetReplicationInfoRequest;
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
-use minfs_proto::dfs::{FinalizeWriteRequest, GetBlockLocationsRequest, GetReplicationInfoRequest};
 use minfs_proto::ids::BlockId;
 use minfs_proto::v1::file_system_client::FileSystemClient;
 use minfs_proto::v1::write_range::Source;
@@ -15,6 +15,7 @@ use tonic::Code;
 
 use crate::support::blocks::{DataServers, content, impatient, read_block};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, connect, connect_with, shared_turn};
+use crate::support::requests;
 use crate::support::wait::until;
 
 const BLOCK: usize = 100_000;
@@ -109,8 +110,7 @@ async fn an_old_client_reads_it_also_after_a_repair() {
     let mut cluster = one_node();
     cluster.certify(&["ds-0", "ds-1", "ds-2"].map(|id| (Role::DataServer, id)));
     cluster.secure_with_old_clients(Mode::Required, "[127.0.0.0/8]");
-    cluster.bootstrap(0);
-    cluster.complete().await;
+    cluster.form().await;
     cluster.logged(0, "all MetaServers can read format").await;
     cluster.add_user("legacy", "/", Right::Write).await;
     let (mut data, admin) = (DataServers::new(cluster.servers(), 3), cluster.any_client().await);
@@ -122,10 +122,7 @@ async fn an_old_client_reads_it_also_after_a_repair() {
     let old = MetaServerServiceClient::new(connect(&address_for_old_clients(&cluster.servers())));
     let path = || "/f".to_owned();
     let read = async || {
-        let request = GetBlockLocationsRequest {
-            path: path(),
-            ..Default::default()
-        };
+        let request = requests::locations(&path(), 0);
         let located = old.clone().get_block_locations(request).await.ok()?.into_inner();
         let mut bytes = Vec::new();
         for block in located.block_locations {
@@ -135,12 +132,12 @@ async fn an_old_client_reads_it_also_after_a_repair() {
     };
     assert!(until("DataServers assemble", EVENTUALLY, read).await == file.bytes);
 
-    let in_place = FinalizeWriteRequest {
-        path: path(),
-        inode: file.handle.as_ref().unwrap().inode,
-        size: file.bytes.len() as i64,
-        ..Default::default()
-    };
+    let in_place = requests::finalize(
+        &path(),
+        file.handle.as_ref().unwrap().inode,
+        file.bytes.len() as i64,
+        "",
+    );
     let refused = old.clone().finalize_write(in_place).await.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
 

@@ -16,10 +16,8 @@ const MIB: u64 = 1 << 20;
 
 async fn one_node() -> (Cluster, DataServers) {
     let setup = Setup {
-        nodes: 1,
-        cluster: "{ default_replication: 1 }",
         server: "{ request_timeout: 60s }",
-        ..Setup::default()
+        ..Setup::unreplicated()
     };
     let cluster = Cluster::formed(setup).await;
     let data_servers = DataServers::started(&cluster, 1).await;

@@ -14,11 +14,7 @@ const SIZE: usize = 3 * BLOCK + 1000;
 #[tokio::test]
 async fn each_byte_comes_once_whatever_happens_in_the_middle_of_a_block() {
     let _turn = shared_turn();
-    let cluster = Cluster::formed(Setup {
-        nodes: 1,
-        ..Setup::default()
-    })
-    .await;
+    let cluster = Cluster::formed(Setup::with_nodes(1)).await;
     let mut data = DataServers::started(&cluster, 3).await;
     let files = Files::new(cluster.any_client().await, TransferOptions::default());
     let bytes = content(1, SIZE);

@@ -83,17 +83,14 @@ struct Site {
 impl Site {
     async fn new(tls: Mode) -> Site {
         let mut cluster = Cluster::new(Setup {
-            nodes: 1,
-            cluster: "{ default_replication: 1 }",
             scheduler: "{ block_size: 1048576, fsck_interval: 1s }",
-            ..Setup::default()
+            ..Setup::unreplicated()
         });
         if tls == Mode::Required {
             cluster.certify(&[(Role::DataServer, "ds-0"), (Role::DataServer, "ds-1")]);
             cluster.secure(tls);
         }
-        cluster.bootstrap(0);
-        cluster.complete().await;
+        cluster.form().await;
         let (mut data, proxy) = (DataServers::new(cluster.servers(), 2), Arc::<Proxy>::default());
         let mut addresses = Vec::new();
         for n in 0..2 {

@@ -4,11 +4,12 @@
 use std::fs;
 
 use minfs_proto::admin::Role;
-use minfs_proto::dfs::{CreateNodeRequest, FileType};
+use minfs_proto::dfs::FileType;
 use tonic::Code;
 
 use crate::support::cluster::{Cluster, Setup, shared_turn};
 use crate::support::load::list;
+use crate::support::requests;
 
 /// Asserts that nodes without data take no writes and belong to no cluster.
 async fn stay_blank(cluster: &mut Cluster, nodes: &[usize]) {
@@ -19,10 +20,7 @@ async fn stay_blank(cluster: &mut Cluster, nodes: &[usize]) {
             (Role::Learner, &None, ""),
             "{status:?}"
         );
-        let create = CreateNodeRequest {
-            path: "/lost".to_owned(),
-            r#type: FileType::File as i32,
-        };
+        let create = requests::create("/lost", FileType::File);
         let refused = cluster.raw(*n).create_node(create).await.unwrap_err();
         assert_eq!(refused.code(), Code::Unavailable, "{refused:?}");
     }

@@ -1,31 +1,23 @@
 //! Repeated requests: with a request id, and without one, as the deployed clients send them.
 
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
-use minfs_proto::dfs::{
-    CreateNodeRequest, DeleteNodeRequest, FileType, FinalizeWriteRequest, GetBlockLocationsRequest,
-    GetNodeInfoRequest,
-};
+use minfs_proto::dfs::{CreateNodeRequest, DeleteNodeRequest, FileType, GetNodeInfoRequest};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::data_servers::Fleet;
+use crate::support::requests;
 use crate::support::wait::until;
 
 type Meta = MetaServerServiceClient<Channel>;
 
 fn create(path: &str) -> CreateNodeRequest {
-    CreateNodeRequest {
-        path: path.to_owned(),
-        r#type: FileType::File.into(),
-    }
+    requests::create(path, FileType::File)
 }
 
 fn delete(path: &str) -> DeleteNodeRequest {
-    DeleteNodeRequest {
-        path: path.to_owned(),
-        recursive: false,
-    }
+    requests::delete(path, false)
 }
 
 async fn exists(meta: &mut Meta, path: &str) -> bool {
@@ -72,22 +64,12 @@ async fn life(meta: &mut Meta, ids: &str, inode: Option<u64>) -> (Code, u64, Vec
     let created = meta
         .create_node(named(&format!("{ids}-create"), create(&path)))
         .await;
-    let allocate = GetBlockLocationsRequest {
-        path: path.clone(),
-        size: 3 * (4 << 20),
-        ..GetBlockLocationsRequest::default()
-    };
+    let allocate = requests::locations(&path, 3 * (4 << 20));
     let allocated = meta
         .get_block_locations(named(&format!("{ids}-allocate"), allocate))
         .await;
     let allocated = allocated.unwrap().into_inner();
-    let finalize = FinalizeWriteRequest {
-        path: path.clone(),
-        inode: inode.unwrap_or(allocated.inode),
-        size: 100,
-        md5: "md5".to_owned(),
-        ..FinalizeWriteRequest::default()
-    };
+    let finalize = requests::finalize(&path, inode.unwrap_or(allocated.inode), 100, "md5");
     let finalized = meta
         .finalize_write(named(&format!("{ids}-finalize"), finalize))
         .await;
@@ -201,11 +183,7 @@ async fn repeated_allocations_and_finalizations_succeed_without_a_request_id() {
     let leader = cluster.leader().await;
     let fleet = Fleet::start(&cluster, 4).await;
     let mut meta = cluster.raw(leader);
-    let allocate = GetBlockLocationsRequest {
-        path: "/file".to_owned(),
-        size: 100,
-        ..GetBlockLocationsRequest::default()
-    };
+    let allocate = requests::locations("/file", 100);
     let first = meta
         .get_block_locations(allocate.clone())
         .await
@@ -213,13 +191,7 @@ async fn repeated_allocations_and_finalizations_succeed_without_a_request_id() {
         .into_inner();
     let again = meta.get_block_locations(allocate).await.unwrap().into_inner();
     assert_eq!(again, first, "the allocation is open, so it is returned");
-    let finalize = FinalizeWriteRequest {
-        path: "/file".to_owned(),
-        inode: again.inode,
-        size: 100,
-        md5: "md5".to_owned(),
-        ..FinalizeWriteRequest::default()
-    };
+    let finalize = requests::finalize("/file", again.inode, 100, "md5");
     for _ in 0..2 {
         meta.finalize_write(finalize.clone()).await.unwrap();
     }

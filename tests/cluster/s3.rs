@@ -17,14 +17,7 @@ use crate::support::wait::until;
 
 /// A cluster with so many MetaServers, and three DataServers.
 pub(super) async fn cluster_of(nodes: usize) -> (Cluster, DataServers) {
-    let mut cluster = Cluster::new(Setup {
-        nodes,
-        ..Setup::default()
-    });
-    cluster.bootstrap(0);
-    for n in 1..nodes {
-        cluster.start(n);
-    }
+    let cluster = Cluster::formed(Setup::with_nodes(nodes)).await;
     let data_servers = DataServers::started(&cluster, 3).await;
     (cluster, data_servers)
 }
@@ -183,10 +176,7 @@ async fn acknowledged_objects_survive_the_death_of_servers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_secured_gateway_serves_the_keys_and_rights_of_users() {
     let _turn = shared_turn();
-    let mut cluster = Cluster::new(Setup {
-        nodes: 1,
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::new(Setup::with_nodes(1));
     let _data_servers = DataServers::secured(&mut cluster, 3, &[(Role::Gateway, "gateway")]).await;
     let admin = cluster.any_client().await;
     for directory in ["/photos", "/secret"] {

@@ -23,10 +23,7 @@ const MINFS: &str = env!("CARGO_BIN_EXE_minfs");
 #[tokio::test(flavor = "multi_thread")]
 async fn policies_acls_and_customers_keys_decide_beside_the_grants_of_a_secured_cluster() {
     let _turn = shared_turn();
-    let mut cluster = Cluster::new(Setup {
-        nodes: 1,
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::new(Setup::with_nodes(1));
     let _data_servers = DataServers::secured(&mut cluster, 2, &[(Role::Gateway, "gateway")]).await;
     let admin = cluster.any_client().await;
     let dir = cluster.security_dir("gateway");

@@ -14,12 +14,11 @@ use crate::support::s3_gateway::{Gateway, KEY};
 use crate::support::wait::until;
 
 async fn cluster_without_a_past() -> (Cluster, DataServers) {
-    let mut cluster = Cluster::new(Setup {
-        nodes: 1,
+    let cluster = Cluster::formed(Setup {
         history: "{ keep: 0 }",
-        ..Setup::default()
-    });
-    cluster.bootstrap(0);
+        ..Setup::with_nodes(1)
+    })
+    .await;
     let data_servers = DataServers::started(&cluster, 3).await;
     (cluster, data_servers)
 }

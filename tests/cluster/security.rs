@@ -23,6 +23,7 @@ use tonic::{Code, Status};
 
 use crate::support::blocks::{DataServers, content, impatient};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, connect_with, shared_turn};
+use crate::support::requests;
 use crate::support::wait::until;
 use crate::support::writers::Writers;
 
@@ -175,8 +176,7 @@ async fn whoever_has_the_wrong_certificate_or_ticket_changes_and_sees_nothing() 
         (Role::User, "ann"),
     ]);
     cluster.secure_with_old_clients(Mode::Required, "[127.0.0.0/8]");
-    cluster.bootstrap(0);
-    cluster.complete().await;
+    cluster.form().await;
     let mut data = DataServers::new(cluster.servers(), 1);
     let networks = ["--legacy-networks", "127.0.0.0/8"];
     data.start_secured(0, &cluster, Mode::Required, &networks);
@@ -317,11 +317,7 @@ async fn old_clients_have_their_own_port(cluster: &Cluster, bytes: &[u8]) {
         .unwrap();
     assert_eq!(minfs_client::host_port(&leader), addr);
     let located = async |meta: &mut MetaServerServiceClient<_>, path: &str, size| {
-        let request = GetBlockLocationsRequest {
-            path: path.to_owned(),
-            size,
-            staged: false,
-        };
+        let request = requests::locations(path, size);
         meta.get_block_locations(request).await.unwrap().into_inner()
     };
     let secret = located(&mut meta, "/secret", 0).await.block_locations.remove(0);
@@ -355,12 +351,7 @@ async fn old_clients_have_their_own_port(cluster: &Cluster, bytes: &[u8]) {
     });
     let written = data.write_block(futures::stream::iter(messages)).await.unwrap();
     assert!(written.into_inner().success);
-    let finalize = FinalizeWriteRequest {
-        path: path.to_owned(),
-        inode: allocated.inode,
-        size: 4,
-        ..FinalizeWriteRequest::default()
-    };
+    let finalize = requests::finalize(path, allocated.inode, 4, "");
     meta.finalize_write(finalize).await.unwrap();
 
     let delete = DeleteBlockRequest {

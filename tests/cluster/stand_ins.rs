@@ -66,11 +66,7 @@ fn run(servers: &str, line: &str) -> (String, String) {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_command_that_reads_the_past_names_a_stand_in() {
     let _turn = shared_turn();
-    let mut cluster = Cluster::new(Setup {
-        nodes: 1,
-        ..Setup::default()
-    });
-    cluster.bootstrap(0);
+    let cluster = Cluster::formed(Setup::with_nodes(1)).await;
     let _data_servers = DataServers::started(&cluster, 3).await;
     let (top, [first, second, given]) = three_versions(&cluster.any_client().await).await;
     let (servers, file) = (cluster.servers(), format!("{top}/sub/f0"));

@@ -4,11 +4,12 @@
 use std::time::Duration;
 
 use minfs_proto::admin::Role;
-use minfs_proto::dfs::{CreateNodeRequest, FileType};
+use minfs_proto::dfs::FileType;
 use tonic::Code;
 
 use crate::support::cluster::{Cluster, Setup, shared_turn};
 use crate::support::load::list;
+use crate::support::requests;
 
 async fn touch(cluster: &Cluster, n: usize, path: &str) {
     cluster
@@ -50,10 +51,7 @@ async fn the_bootstrap_node_starts_last() {
             "{status:?}"
         );
     }
-    let request = CreateNodeRequest {
-        path: "/early".to_owned(),
-        r#type: FileType::File as i32,
-    };
+    let request = requests::create("/early", FileType::File);
     let refused = cluster.raw(1).create_node(request).await.unwrap_err();
     assert_eq!(refused.code(), Code::Unavailable, "{refused:?}");
     cluster.bootstrap(0);
@@ -127,11 +125,7 @@ async fn bootstrap_on_two_nodes_and_bootstrap_again() {
 #[tokio::test]
 async fn a_cluster_of_one_node_works() {
     let _turn = shared_turn();
-    let mut cluster = Cluster::formed(Setup {
-        nodes: 1,
-        ..Setup::default()
-    })
-    .await;
+    let mut cluster = Cluster::formed(Setup::with_nodes(1)).await;
     works(&cluster, "before").await;
     cluster.kill(0);
     cluster.start(0);

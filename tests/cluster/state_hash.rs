@@ -5,12 +5,11 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use minfs::domain::command::{AttributeChange, ClientOp, Command, NewKind, Op};
 use minfs::encoding::encode_batch;
-use minfs::storage::{LogRecord, RecordContent, Storage, StorageOptions};
+use minfs::storage::{LogRecord, RecordContent, Storage};
 use minfs_client::Client;
 use minfs_proto::dfs::FileType;
-use minfs_proto::path::CleanPath;
+use minfs_state::storage::testing::{command_at, storage_options, touch};
 use serde_json::Value;
 
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, members, shared_turn};
@@ -29,11 +28,7 @@ async fn comparing(setup: Setup) -> Cluster {
     assert!(config.contains(often), "{config}");
     let never = config.replace(often, "compare_interval: 1h");
     fs::write(cluster.dir().join("never.yaml"), never).unwrap();
-    cluster.bootstrap(0);
-    for n in 1..cluster.len() {
-        cluster.start(n);
-    }
-    cluster.complete().await;
+    cluster.form().await;
     cluster
 }
 
@@ -89,26 +84,9 @@ async fn ends(cluster: &mut Cluster, n: usize) {
 
 /// Applies one more command to the state of a stopped node, as if the last log entry had contained it.
 fn go_astray(data: &Path) -> u64 {
-    let mut storage = Storage::open(&StorageOptions {
-        dir: data.to_owned(),
-        map_size: 1 << 30,
-        verify: true,
-    })
-    .unwrap();
+    let mut storage = Storage::open(&storage_options(data, 1 << 30)).unwrap();
     let last = storage.progress().unwrap().applied.unwrap();
-    let command = Command {
-        max_file_size: None,
-        tenure: None,
-        time_ms: 1,
-        request_id: None,
-        digest: 0,
-        caller: Default::default(),
-        op: Op::Client(ClientOp::Create {
-            target: CleanPath::parse("/only-here").unwrap().into(),
-            kind: NewKind::File,
-            attributes: AttributeChange::default(),
-        }),
-    };
+    let command = command_at(1, touch("/only-here"));
     let record = LogRecord {
         log_id: last,
         content: RecordContent::Batch(encode_batch([&command])),
@@ -218,6 +196,16 @@ fn damage(file: &Path, name: &[u8]) {
     }
 }
 
+/// Creates 60 files, and waits until each node has a Raft snapshot with some of them.
+async fn fill_until_snapshots(cluster: &mut Cluster, client: &Client) {
+    create(client, (0..60).map(|n| format!("/a-name-{n:04}"))).await;
+    cluster.level().await;
+    for n in cluster.all() {
+        let covered = |status: &minfs_proto::admin::GetNodeStatusResponse| status.snapshot_index >= Some(20);
+        cluster.until_status(n, "has a snapshot", covered).await;
+    }
+}
+
 #[tokio::test]
 async fn damaged_files_are_detected_and_never_used() {
     let _turn = shared_turn();
@@ -228,12 +216,7 @@ async fn damaged_files_are_detected_and_never_used() {
     })
     .await;
     let client = cluster.any_client().await;
-    create(&client, (0..60).map(|n| format!("/a-name-{n:04}"))).await;
-    cluster.level().await;
-    for n in cluster.all() {
-        let covered = |status: &minfs_proto::admin::GetNodeStatusResponse| status.snapshot_index >= Some(20);
-        cluster.until_status(n, "has a snapshot", covered).await;
-    }
+    fill_until_snapshots(&mut cluster, &client).await;
     let leader = cluster.leader().await;
     let damaged = cluster.others(leader)[0];
 
@@ -310,12 +293,7 @@ async fn a_large_state_is_verified_while_it_is_served_unless_its_node_was_killed
     })
     .await;
     let client = cluster.any_client().await;
-    create(&client, (0..60).map(|n| format!("/a-name-{n:04}"))).await;
-    cluster.level().await;
-    for n in cluster.all() {
-        let covered = |status: &minfs_proto::admin::GetNodeStatusResponse| status.snapshot_index >= Some(20);
-        cluster.until_status(n, "has a snapshot", covered).await;
-    }
+    fill_until_snapshots(&mut cluster, &client).await;
     let leader = cluster.leader().await;
     let n = cluster.others(leader)[0];
 

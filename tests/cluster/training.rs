@@ -9,15 +9,13 @@ use std::io::Cursor;
 use futures::{StreamExt, TryStreamExt, stream};
 use minfs_client::files::{Content, Files, TransferOptions};
 use minfs_client::{Client, Kind, Replace};
-use minfs_proto::dfs::{
-    CreateNodeRequest, DeleteNodeRequest, FileType, FinalizeWriteRequest, GetBlockLocationsRequest,
-    GetNodeInfoRequest, ListDirectoryRequest,
-};
+use minfs_proto::dfs::{FileType, GetNodeInfoRequest, ListDirectoryRequest};
 use object_store::{ObjectStore, ObjectStoreExt};
 
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::minfs::done;
+use crate::support::requests;
 use crate::support::s3_gateway::{self, Gateway};
 
 fn count() -> usize {
@@ -84,29 +82,16 @@ async fn as_an_old_client(cluster: &Cluster) {
     let (node, path) = (|n: usize| nodes[n % nodes.len()].clone(), |n| format!("/old/{n}"));
     for_each_file(async |n| {
         let size = 5 << 20;
-        let create = CreateNodeRequest {
-            path: path(n),
-            r#type: FileType::File as i32,
-        };
+        let create = requests::create(&path(n), FileType::File);
         node(n).create_node(create).await.unwrap();
-        let allocate = GetBlockLocationsRequest {
-            path: path(n),
-            size,
-            staged: false,
-        };
+        let allocate = requests::locations(&path(n), size);
         let inode = node(n)
             .get_block_locations(allocate)
             .await
             .unwrap()
             .into_inner()
             .inode;
-        let finalize = FinalizeWriteRequest {
-            path: path(n),
-            inode,
-            size,
-            md5: format!("{n:032x}"),
-            staged_block: 0,
-        };
+        let finalize = requests::finalize(&path(n), inode, size, &format!("{n:032x}"));
         node(n).finalize_write(finalize).await.unwrap();
         let found = node(n + 1)
             .get_node_info(GetNodeInfoRequest { path: path(n) })
@@ -123,10 +108,7 @@ async fn as_an_old_client(cluster: &Cluster) {
         assert_eq!(listed.unwrap().into_inner().nodes.len(), count());
     }
     for_each_file(async |n| {
-        let delete = DeleteNodeRequest {
-            path: path(n),
-            recursive: false,
-        };
+        let delete = requests::delete(&path(n), false);
         node(n).delete_node(delete).await.unwrap();
     })
     .await;

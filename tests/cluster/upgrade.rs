@@ -119,10 +119,9 @@ async fn the_versions_of_objects_stay_with_their_ids() {
     let former =
         PathBuf::from(std::env::var_os("MINFS_FORMER_PROGRAMS").expect("scripts/upgrade.sh sets it"));
     let mut cluster = Cluster::new(Setup {
-        nodes: 1,
         history: "{ keep: 7d, min_free: 0 }",
         bootstrap_wait: None,
-        ..Setup::default()
+        ..Setup::with_nodes(1)
     });
     cluster.binary(0, &former.join("metaserver"));
     cluster.bootstrap(0);
@@ -184,10 +183,7 @@ async fn each_server_changes_its_release_and_no_request_fails() {
     for n in cluster.all() {
         cluster.binary(n, &former.program("metaserver"));
     }
-    cluster.bootstrap(0);
-    cluster.start(1);
-    cluster.start(2);
-    cluster.complete().await;
+    cluster.form().await;
     let mut data = DataServers::new(cluster.servers(), 4);
     data.binary(&former.program("dataserver"));
     for n in 0..4 {

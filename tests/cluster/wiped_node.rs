@@ -4,11 +4,12 @@
 use std::time::Duration;
 
 use minfs_proto::admin::Role;
-use minfs_proto::dfs::{CreateNodeRequest, FileType, GetNodeInfoRequest};
+use minfs_proto::dfs::{FileType, GetNodeInfoRequest};
 use tonic::Code;
 
 use crate::support::cluster::{Cluster, Setup, members, shared_turn};
 use crate::support::load::{Load, list};
+use crate::support::requests;
 
 #[tokio::test]
 async fn a_wiped_node_becomes_a_voter_again() {
@@ -117,10 +118,7 @@ async fn a_wiped_voter_does_not_elect_a_stale_leader() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let (mut at_b, mut at_c) = (cluster.raw(b), cluster.raw(c));
-    let create = CreateNodeRequest {
-        path: "/lost".to_owned(),
-        r#type: FileType::File as i32,
-    };
+    let create = requests::create("/lost", FileType::File);
     let stat = GetNodeInfoRequest {
         path: "/acknowledged-00".to_owned(),
     };

@@ -23,10 +23,8 @@ const LARGE: usize = (16 << 20) + 5;
 async fn a_writer_writes_in_any_order_and_commits_all_or_nothing() {
     let _turn = shared_turn();
     let cluster = Cluster::formed(Setup {
-        nodes: 1,
-        cluster: "{ default_replication: 1 }",
         scheduler: "{ block_size: 100000 }",
-        ..Setup::default()
+        ..Setup::unreplicated()
     })
     .await;
     let _data_servers = DataServers::started(&cluster, 1).await;

@@ -2,15 +2,14 @@
 
 use md5::{Digest, Md5};
 use minfs_dataserver::testing::{metadata, peer, write};
-use minfs_proto::dfs::{
-    BlockLocations, DeleteBlockRequest, DeleteNodeRequest, FinalizeWriteRequest, GetBlockLocationsRequest,
-};
+use minfs_proto::dfs::{BlockLocations, DeleteBlockRequest};
 use tonic::Code;
 
 use crate::support::blocks::{DataServers, content, read_block};
 use crate::support::cluster::{Cluster, Setup, shared_turn};
 use crate::support::data_servers::Fleet;
 use crate::support::minfs::{done, got, put};
+use crate::support::requests;
 use crate::support::wait::until_newest_format;
 
 /// An old client's write of one block, through one MetaServer.
@@ -24,11 +23,7 @@ pub struct OldWrite<'a> {
 
 impl<'a> OldWrite<'a> {
     pub async fn begin(cluster: &'a Cluster, node: usize, path: &'a str, size: usize) -> Self {
-        let request = GetBlockLocationsRequest {
-            path: path.to_owned(),
-            size: size as i64,
-            ..Default::default()
-        };
+        let request = requests::locations(path, size as i64);
         let located = cluster.raw(node).get_block_locations(request).await;
         let mut located = located.unwrap().into_inner();
         OldWrite {
@@ -49,13 +44,12 @@ impl<'a> OldWrite<'a> {
     }
 
     pub async fn finalize(&self, bytes: &[u8]) -> Result<(), Code> {
-        let request = FinalizeWriteRequest {
-            path: self.path.to_owned(),
-            inode: self.inode,
-            size: bytes.len() as i64,
-            md5: minfs_security::hex(&Md5::digest(bytes)),
-            ..Default::default()
-        };
+        let request = requests::finalize(
+            self.path,
+            self.inode,
+            bytes.len() as i64,
+            &minfs_security::hex(&Md5::digest(bytes)),
+        );
         let answer = self.cluster.raw(self.node).finalize_write(request).await;
         answer.map(drop).map_err(|status| status.code())
     }
@@ -91,10 +85,7 @@ async fn an_overwrite_in_place_is_refused_and_all_other_writes_work() {
         assert_eq!(in_place.finalize(&new).await, Err(Code::FailedPrecondition));
         assert!(got(&servers, &path) == old);
 
-        let delete = DeleteNodeRequest {
-            path: path.clone(),
-            ..Default::default()
-        };
+        let delete = requests::delete(&path, false);
         cluster.raw(node).delete_node(delete).await.unwrap();
         let abandoned = OldWrite::begin(&cluster, node, &path, size).await;
         assert_eq!(abandoned.send(&content(3, size)).await, Ok(true));
@@ -115,11 +106,7 @@ async fn an_overwrite_in_place_is_refused_and_all_other_writes_work() {
 #[tokio::test]
 async fn a_file_that_only_old_data_servers_have_gets_the_md5_of_its_new_bytes() {
     let _turn = shared_turn();
-    let cluster = Cluster::formed(Setup {
-        nodes: 1,
-        ..Setup::default()
-    })
-    .await;
+    let cluster = Cluster::formed(Setup::with_nodes(1)).await;
     until_newest_format(&cluster.any_client().await).await;
     let fleet = Fleet::start(&cluster, 2).await;
     for bytes in [b"old", b"new"] {

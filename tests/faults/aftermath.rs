@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
-use minfs_proto::dfs::{GetBlockLocationsRequest, GetNodeInfoRequest, ListDirectoryRequest, StatInfo};
+use minfs_proto::dfs::{GetNodeInfoRequest, ListDirectoryRequest, StatInfo};
 use tonic::transport::Channel;
 
 use crate::clients::{Ground, attributes, name};
 use crate::history::{Answer, History, Op, Outcome, Record, Refused};
 use crate::support::cluster::Cluster;
 use crate::support::minfs::{ended, minfs};
+use crate::support::requests;
 
 /// The final state is also written into the history. Its records have this number plus the node's number as their
 /// client.
@@ -84,10 +85,7 @@ async fn look_closely(node: &mut Node, n: usize, base: &Arc<str>, path: &str, hi
     history.complete(pending, Outcome::Ok(found), String::new());
 
     let pending = history.invoke(process, n, base, base, Op::Blocks { path });
-    let request = GetBlockLocationsRequest {
-        path: full,
-        ..GetBlockLocationsRequest::default()
-    };
+    let request = requests::locations(&full, 0);
     let answer = node.get_block_locations(request).await;
     let located = answer.unwrap().into_inner();
     let numbers = located.block_locations.iter().map(|block| block.block_id);

@@ -26,8 +26,8 @@ use std::time::Duration;
 use futures::stream::{self, StreamExt};
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
 use minfs_proto::dfs::{
-    CreateNodeRequest, DeleteNodeRequest, FileType, FinalizeWriteRequest, GetBlockLocationsRequest,
-    GetBlockLocationsResponse, GetNodeInfoRequest, ListDirectoryRequest, StatInfo,
+    CreateNodeRequest, DeleteNodeRequest, FileType, GetBlockLocationsResponse, GetNodeInfoRequest,
+    ListDirectoryRequest, StatInfo,
 };
 use minfs_proto::metadata::REQUEST_ID;
 use minfs_proto::v1::file_system_client::FileSystemClient;
@@ -42,6 +42,7 @@ use self::mounts::{BESIDE_MOUNTS, Mounts, ON_MOUNTS};
 use crate::history::{Answer, Attributes, History, Op, Outcome, Refused};
 use crate::model::BLOCK;
 use crate::support::cluster::Cluster;
+use crate::support::requests;
 
 /// The time limit of a request. The client sends it to the server, and the server answers before it.
 const DEADLINE: Duration = Duration::from_secs(2);
@@ -439,20 +440,12 @@ async fn send(node: &mut Node, base: &str, op: &Op) -> Result<Answer, Status> {
         }
         Op::Blocks { path } => {
             let (path, size) = (full(path), 0);
-            let request = timed(GetBlockLocationsRequest {
-                path,
-                size,
-                staged: false,
-            });
+            let request = timed(requests::locations(&path, size));
             blocks(node.get_block_locations(request).await?.into_inner())
         }
         Op::Allocate { path, size } => {
             let (path, size) = (full(path), *size as i64);
-            let request = timed(GetBlockLocationsRequest {
-                path,
-                size,
-                staged: false,
-            });
+            let request = timed(requests::locations(&path, size));
             blocks(node.get_block_locations(request).await?.into_inner())
         }
         Op::Finalize {
@@ -461,13 +454,7 @@ async fn send(node: &mut Node, base: &str, op: &Op) -> Result<Answer, Status> {
             size,
             md5,
         } => {
-            let request = FinalizeWriteRequest {
-                path: full(path),
-                inode: *inode,
-                size: *size as i64,
-                md5: md5.clone(),
-                staged_block: 0,
-            };
+            let request = requests::finalize(&full(path), *inode, *size as i64, md5);
             node.finalize_write(timed(request)).await?;
             Answer::Done
         }

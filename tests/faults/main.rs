@@ -39,7 +39,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use minfs_proto::dfs::{CreateNodeRequest, FileType, GetNodeInfoRequest};
+use minfs_proto::dfs::{FileType, GetNodeInfoRequest};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
@@ -50,6 +50,7 @@ use nemesis::{Nemesis, Schedule};
 use support::cluster::{Cluster, Setup, turn};
 use support::data_servers::Fleet;
 use support::network::Network;
+use support::requests;
 use support::small_disk::SmallDisk;
 
 /// Reads a number from the environment.
@@ -179,11 +180,7 @@ impl Run {
         let small = (seed % 3) as usize;
         let disk = SmallDisk::mount(cluster.data_dir(small), nemesis::DISK_SIZE);
         let mut preload = Preload::install(&mut cluster);
-        cluster.bootstrap(0);
-        for n in 1..cluster.len() {
-            cluster.start(n);
-        }
-        cluster.complete().await;
+        cluster.form().await;
         let fleet = Fleet::start(&cluster, 4).await;
         let ground = Arc::new(Ground::prepare(&cluster, length).await);
 
@@ -295,20 +292,13 @@ impl Run {
 #[tokio::test]
 async fn the_test_controls_the_clock_and_the_flushes_of_a_node() {
     let _turn = turn();
-    let mut cluster = Cluster::new(Setup {
-        nodes: 1,
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::new(Setup::with_nodes(1));
     let preload = Preload::install(&mut cluster);
-    cluster.bootstrap(0);
-    cluster.complete().await;
+    cluster.form().await;
     let mut node = cluster.raw(0);
     let mut create = async |path: &str| {
         let begun = Instant::now();
-        let request = CreateNodeRequest {
-            path: path.to_owned(),
-            r#type: FileType::File.into(),
-        };
+        let request = requests::create(path, FileType::File);
         node.create_node(request).await.unwrap();
         let took = begun.elapsed();
         let request = GetNodeInfoRequest {

@@ -98,10 +98,9 @@ async fn repeated_restores_give_out_no_number_twice() {
 impl World {
     async fn new(seed: u64) -> World {
         let mut cluster = Cluster::new(Setup {
-            nodes: 1,
             cluster: "{ heartbeat_timeout: 2s }",
             scheduler: "{ block_size: 65536 }",
-            ..Setup::default()
+            ..Setup::with_nodes(1)
         });
         let preload = [
             ("LD_PRELOAD", machine::compile(cluster.dir())),

@@ -16,9 +16,7 @@ async fn failover(flushes_ms: [u64; 3], busy: Duration) -> Duration {
         ..Setup::default()
     });
     let preload = Preload::install(&mut cluster);
-    cluster.bootstrap(0);
-    (1..3).for_each(|n| cluster.start(n));
-    let leader = cluster.complete().await;
+    let leader = cluster.form().await;
     let (client, term) = (cluster.any_client().await, cluster.answers(leader).await.term);
     for (after, ms) in flushes_ms.into_iter().enumerate() {
         preload.slow_flushes((leader + after) % 3, Duration::from_millis(ms));

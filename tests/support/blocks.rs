@@ -86,11 +86,7 @@ impl DataServers {
             .map(|server| (Role::DataServer, server.id.as_str()));
         cluster.certify(&ids.chain(others.iter().copied()).collect::<Vec<_>>());
         cluster.secure(Mode::Required);
-        cluster.bootstrap(0);
-        for n in 1..cluster.len() {
-            cluster.start(n);
-        }
-        cluster.complete().await;
+        cluster.form().await;
         until_newest_format(&cluster.any_client().await).await;
         for n in 0..count {
             all.start_secured(n, cluster, Mode::Required, &[]);

@@ -87,6 +87,22 @@ pub struct Setup {
 }
 
 impl Setup {
+    /// The default configuration for this number of nodes.
+    pub fn with_nodes(nodes: usize) -> Setup {
+        Setup {
+            nodes,
+            ..Setup::default()
+        }
+    }
+
+    /// One node, and one replica of each block.
+    pub fn unreplicated() -> Setup {
+        Setup {
+            cluster: "{ default_replication: 1 }",
+            ..Setup::with_nodes(1)
+        }
+    }
+
     /// Creates a directory for the data of servers. A container may have too little shared memory, and then gets the disk.
     fn new_dir(&self) -> TempDir {
         let has_room = rustix::fs::statvfs("/dev/shm").is_ok_and(|it| it.f_bavail * it.f_frsize >= 2 << 30);
@@ -204,13 +220,18 @@ impl Cluster {
     /// Starts a new cluster, which node 0 bootstraps. Returns when all nodes are voters and know the leader.
     pub async fn formed(setup: Setup) -> Cluster {
         let mut cluster = Cluster::new(setup);
-        cluster.bootstrap(0);
-        for n in 1..cluster.nodes.len() {
-            cluster.start(n);
-        }
-        cluster.complete().await;
+        cluster.form().await;
         until_newest_format(&cluster.any_client().await).await;
         cluster
+    }
+
+    /// Starts all nodes, with `--bootstrap` for node 0. Waits until all are voters, and returns the leader.
+    pub async fn form(&mut self) -> usize {
+        self.bootstrap(0);
+        for n in 1..self.len() {
+            self.start(n);
+        }
+        self.complete().await
     }
 
     /// Writes a configuration with these peers, for [`Cluster::start_with`].
@@ -368,10 +389,7 @@ impl Cluster {
     /// Creates a second cluster from copies of all data directories. The new cluster has different ports, and is not
     /// started.
     pub fn copy(&self) -> Cluster {
-        let mut copy = Cluster::new(Setup {
-            nodes: self.len(),
-            ..Setup::default()
-        });
+        let mut copy = Cluster::new(Setup::with_nodes(self.len()));
         for (node, original) in copy.nodes.iter_mut().zip(&self.nodes) {
             node.name.clone_from(&original.name);
             copy_directory(&original.data, &node.data);

@@ -27,6 +27,7 @@ pub mod mount;
 pub mod network;
 pub mod process;
 pub mod prometheus;
+pub mod requests;
 pub mod s3;
 pub mod s3_gateway;
 pub mod skip;

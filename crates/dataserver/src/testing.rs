@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio_stream::wrappers::TcpListenerStream;
@@ -149,8 +150,18 @@ struct Handler(Arc<Mutex<MetaServerState>>);
 
 type Answer<T> = Result<Response<T>, Status>;
 
-fn unsupported<T>() -> Answer<T> {
-    Err(Status::unimplemented("not faked"))
+/// Implements the methods that a DataServer does not call. `async_trait` does not look into macros, so each method has
+/// the signature that it would generate.
+macro_rules! unsupported {
+    ($($method:ident($request:ty) -> $response:ty;)*) => {$(
+        fn $method<'s, 'f>(&'s self, _: Request<$request>) -> BoxFuture<'f, Answer<$response>>
+        where
+            's: 'f,
+            Self: 'f,
+        {
+            Box::pin(async { Err(Status::unimplemented("not faked")) })
+        }
+    )*};
 }
 
 #[tonic::async_trait]
@@ -183,65 +194,25 @@ impl MetaServerService for Handler {
         Ok(Response::new(GetLeaderResponse::default()))
     }
 
-    async fn create_node(&self, _: Request<CreateNodeRequest>) -> Answer<SimpleResponse> {
-        unsupported()
-    }
-
-    async fn get_node_info(&self, _: Request<GetNodeInfoRequest>) -> Answer<GetNodeInfoResponse> {
-        unsupported()
-    }
-
-    async fn list_directory(&self, _: Request<ListDirectoryRequest>) -> Answer<ListDirectoryResponse> {
-        unsupported()
-    }
-
-    async fn delete_node(&self, _: Request<DeleteNodeRequest>) -> Answer<SimpleResponse> {
-        unsupported()
-    }
-
-    async fn get_block_locations(
-        &self,
-        _: Request<GetBlockLocationsRequest>,
-    ) -> Answer<GetBlockLocationsResponse> {
-        unsupported()
-    }
-
-    async fn finalize_write(&self, _: Request<FinalizeWriteRequest>) -> Answer<SimpleResponse> {
-        unsupported()
-    }
-
-    async fn get_cluster_info(&self, _: Request<GetClusterInfoRequest>) -> Answer<GetClusterInfoResponse> {
-        unsupported()
-    }
-
-    async fn get_replication_info(
-        &self,
-        _: Request<GetReplicationInfoRequest>,
-    ) -> Answer<GetReplicationInfoResponse> {
-        unsupported()
-    }
-
-    async fn sync_wal(&self, _: Request<tonic::Streaming<LogEntry>>) -> Answer<SimpleResponse> {
-        unsupported()
-    }
-
     type RequestWALSyncStream = tokio_stream::Empty<Result<LogEntry, Status>>;
 
-    async fn request_wal_sync(
-        &self,
-        _: Request<RequestWalSyncRequest>,
-    ) -> Answer<Self::RequestWALSyncStream> {
-        unsupported()
+    unsupported! {
+        create_node(CreateNodeRequest) -> SimpleResponse;
+        get_node_info(GetNodeInfoRequest) -> GetNodeInfoResponse;
+        list_directory(ListDirectoryRequest) -> ListDirectoryResponse;
+        delete_node(DeleteNodeRequest) -> SimpleResponse;
+        get_block_locations(GetBlockLocationsRequest) -> GetBlockLocationsResponse;
+        finalize_write(FinalizeWriteRequest) -> SimpleResponse;
+        get_cluster_info(GetClusterInfoRequest) -> GetClusterInfoResponse;
+        get_replication_info(GetReplicationInfoRequest) -> GetReplicationInfoResponse;
+        sync_wal(tonic::Streaming<LogEntry>) -> SimpleResponse;
+        request_wal_sync(RequestWalSyncRequest) -> Self::RequestWALSyncStream;
     }
 }
 
 #[tonic::async_trait]
 impl AdminService for Handler {
     type ReadStateStream = BoxStream<ReadStateResponse>;
-
-    async fn read_state(&self, _: Request<ReadStateRequest>) -> Answer<Self::ReadStateStream> {
-        unsupported()
-    }
 
     async fn get_node_status(&self, _: Request<GetNodeStatusRequest>) -> Answer<GetNodeStatusResponse> {
         let cluster_id = self.0.lock().unwrap().cluster_id.clone();
@@ -251,55 +222,7 @@ impl AdminService for Handler {
         }))
     }
 
-    async fn get_metrics(&self, _: Request<GetMetricsRequest>) -> Answer<GetMetricsResponse> {
-        unsupported()
-    }
-
-    async fn verify_state(&self, _: Request<VerifyStateRequest>) -> Answer<VerifyStateResponse> {
-        unsupported()
-    }
-
-    async fn change_user(&self, _: Request<ChangeUserRequest>) -> Answer<ChangeUserResponse> {
-        unsupported()
-    }
-
-    async fn list_users(&self, _: Request<ListUsersRequest>) -> Answer<ListUsersResponse> {
-        unsupported()
-    }
-
-    async fn find_users(&self, _: Request<FindUsersRequest>) -> Answer<FindUsersResponse> {
-        unsupported()
-    }
-
-    async fn check_key(&self, _: Request<CheckKeyRequest>) -> Answer<CheckKeyResponse> {
-        unsupported()
-    }
-
-    async fn set_sign_on_rules(&self, _: Request<SetSignOnRulesRequest>) -> Answer<SetSignOnRulesResponse> {
-        unsupported()
-    }
-
-    async fn sign_in(&self, _: Request<SignInRequest>) -> Answer<SignInResponse> {
-        unsupported()
-    }
-
     type FollowStateStream = Self::ReadStateStream;
-
-    async fn follow_state(&self, _: Request<FollowStateRequest>) -> Answer<Self::FollowStateStream> {
-        unsupported()
-    }
-
-    async fn report_follower(&self, _: Request<ReportFollowerRequest>) -> Answer<ReportFollowerResponse> {
-        unsupported()
-    }
-
-    async fn add_key(&self, _: Request<AddKeyRequest>) -> Answer<AddKeyResponse> {
-        unsupported()
-    }
-
-    async fn get_key(&self, _: Request<GetKeyRequest>) -> Answer<GetKeyResponse> {
-        unsupported()
-    }
 
     async fn get_block_sizes(&self, request: Request<GetBlockSizesRequest>) -> Answer<GetBlockSizesResponse> {
         let written = &self.0.lock().unwrap().written;
@@ -315,99 +238,40 @@ impl AdminService for Handler {
         }))
     }
 
-    async fn locate_blocks(&self, _: Request<LocateBlocksRequest>) -> Answer<LocateBlocksResponse> {
-        unsupported()
-    }
-
-    async fn place_lost_blocks(&self, _: Request<PlaceLostBlocksRequest>) -> Answer<PlaceLostBlocksResponse> {
-        unsupported()
-    }
-
-    async fn seal_block(&self, _: Request<SealBlockRequest>) -> Answer<SealBlockResponse> {
-        unsupported()
-    }
-
-    async fn discard_replica(&self, _: Request<DiscardReplicaRequest>) -> Answer<DiscardReplicaResponse> {
-        unsupported()
-    }
-
-    async fn get_fault_tolerance(
-        &self,
-        _: Request<GetFaultToleranceRequest>,
-    ) -> Answer<GetFaultToleranceResponse> {
-        unsupported()
-    }
-
-    async fn set_past_replicas(&self, _: Request<SetPastReplicasRequest>) -> Answer<SetPastReplicasResponse> {
-        unsupported()
-    }
-
-    async fn get_erasure_coding(
-        &self,
-        _: Request<GetErasureCodingRequest>,
-    ) -> Answer<GetErasureCodingResponse> {
-        unsupported()
-    }
-
-    async fn require_encryption(
-        &self,
-        _: Request<RequireEncryptionRequest>,
-    ) -> Answer<RequireEncryptionResponse> {
-        Err(Status::unimplemented(""))
-    }
-
-    async fn set_erasure_coding(
-        &self,
-        _: Request<SetErasureCodingRequest>,
-    ) -> Answer<SetErasureCodingResponse> {
-        unsupported()
-    }
-
-    async fn list_backups(&self, _: Request<ListBackupsRequest>) -> Answer<ListBackupsResponse> {
-        unsupported()
-    }
-
-    async fn list_mounts(&self, _: Request<ListMountsRequest>) -> Answer<ListMountsResponse> {
-        unsupported()
-    }
-
-    async fn end_mount(&self, _: Request<EndMountRequest>) -> Answer<EndMountResponse> {
-        unsupported()
-    }
-
-    async fn check_files(&self, _: Request<CheckFilesRequest>) -> Answer<CheckFilesResponse> {
-        unsupported()
-    }
-
-    async fn report_condition(&self, _: Request<ReportConditionRequest>) -> Answer<ReportConditionResponse> {
-        unsupported()
-    }
-
-    async fn get_upkeep(&self, _: Request<GetUpkeepRequest>) -> Answer<GetUpkeepResponse> {
-        unsupported()
-    }
-
-    async fn allow_mass_delete(&self, _: Request<AllowMassDeleteRequest>) -> Answer<AllowMassDeleteResponse> {
-        unsupported()
-    }
-
-    async fn admit_data_server(&self, _: Request<AdmitDataServerRequest>) -> Answer<AdmitDataServerResponse> {
-        unsupported()
-    }
-
-    async fn change_members(&self, _: Request<ChangeMembersRequest>) -> Answer<ChangeMembersResponse> {
-        unsupported()
-    }
-
-    async fn change_data_server(
-        &self,
-        _: Request<ChangeDataServerRequest>,
-    ) -> Answer<ChangeDataServerResponse> {
-        unsupported()
-    }
-
-    async fn check_stop(&self, _: Request<CheckStopRequest>) -> Answer<CheckStopResponse> {
-        unsupported()
+    unsupported! {
+        read_state(ReadStateRequest) -> Self::ReadStateStream;
+        get_metrics(GetMetricsRequest) -> GetMetricsResponse;
+        verify_state(VerifyStateRequest) -> VerifyStateResponse;
+        change_user(ChangeUserRequest) -> ChangeUserResponse;
+        list_users(ListUsersRequest) -> ListUsersResponse;
+        find_users(FindUsersRequest) -> FindUsersResponse;
+        check_key(CheckKeyRequest) -> CheckKeyResponse;
+        set_sign_on_rules(SetSignOnRulesRequest) -> SetSignOnRulesResponse;
+        sign_in(SignInRequest) -> SignInResponse;
+        follow_state(FollowStateRequest) -> Self::FollowStateStream;
+        report_follower(ReportFollowerRequest) -> ReportFollowerResponse;
+        add_key(AddKeyRequest) -> AddKeyResponse;
+        get_key(GetKeyRequest) -> GetKeyResponse;
+        locate_blocks(LocateBlocksRequest) -> LocateBlocksResponse;
+        place_lost_blocks(PlaceLostBlocksRequest) -> PlaceLostBlocksResponse;
+        seal_block(SealBlockRequest) -> SealBlockResponse;
+        discard_replica(DiscardReplicaRequest) -> DiscardReplicaResponse;
+        get_fault_tolerance(GetFaultToleranceRequest) -> GetFaultToleranceResponse;
+        set_past_replicas(SetPastReplicasRequest) -> SetPastReplicasResponse;
+        get_erasure_coding(GetErasureCodingRequest) -> GetErasureCodingResponse;
+        require_encryption(RequireEncryptionRequest) -> RequireEncryptionResponse;
+        set_erasure_coding(SetErasureCodingRequest) -> SetErasureCodingResponse;
+        list_backups(ListBackupsRequest) -> ListBackupsResponse;
+        list_mounts(ListMountsRequest) -> ListMountsResponse;
+        end_mount(EndMountRequest) -> EndMountResponse;
+        check_files(CheckFilesRequest) -> CheckFilesResponse;
+        report_condition(ReportConditionRequest) -> ReportConditionResponse;
+        get_upkeep(GetUpkeepRequest) -> GetUpkeepResponse;
+        allow_mass_delete(AllowMassDeleteRequest) -> AllowMassDeleteResponse;
+        admit_data_server(AdmitDataServerRequest) -> AdmitDataServerResponse;
+        change_members(ChangeMembersRequest) -> ChangeMembersResponse;
+        change_data_server(ChangeDataServerRequest) -> ChangeDataServerResponse;
+        check_stop(CheckStopRequest) -> CheckStopResponse;
     }
 }
 

@@ -3,11 +3,9 @@
 use std::cell::RefCell;
 
 use futures::FutureExt;
-use minfs_proto::raft as pb;
 use minfs_proto::state_hash::StateHash;
-use minfs_state::domain::command::Command;
-use minfs_state::encoding::encode_batch;
-use minfs_state::storage::{LogRecord, RecordContent, Storage, StorageOptions};
+use minfs_state::storage::Storage;
+use minfs_state::storage::testing::{command_at, log_record, storage_options};
 use tempfile::TempDir;
 
 use super::*;
@@ -65,11 +63,7 @@ struct Fixture {
 }
 
 fn open(dir: &TempDir) -> Result<Storage, minfs_state::storage::StorageError> {
-    Storage::open(&StorageOptions {
-        dir: dir.path().to_owned(),
-        map_size: 1 << 26,
-        verify: true,
-    })
+    Storage::open(&storage_options(dir.path(), 1 << 26))
 }
 
 /// One node of three. It has applied the log up to `last`.
@@ -77,22 +71,8 @@ fn fixture(last: u64) -> Fixture {
     let dir = TempDir::new().unwrap();
     let mut storage = open(&dir).unwrap();
     for index in 1..=last {
-        let command = Command {
-            max_file_size: None,
-            tenure: None,
-            time_ms: 1,
-            request_id: None,
-            digest: 0,
-            caller: Default::default(),
-            op: create(&format!("/{index}")),
-        };
-        let record = LogRecord {
-            log_id: pb::LogId {
-                leader: Some(pb::LeaderId { term: 1, node: 1 }),
-                index,
-            },
-            content: RecordContent::Batch(encode_batch([&command])),
-        };
+        let command = command_at(1, create(&format!("/{index}")));
+        let record = log_record(index, &[command]);
         storage.apply(&[record]).unwrap();
     }
     let peers = Rc::<FakePeers>::default();

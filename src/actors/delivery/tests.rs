@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use minfs_client::testing::{DataFault, DataServer};
-use minfs_proto::ids::ServerId;
-use minfs_state::domain::command::{AllocationPlan, ClientOp, Op};
+use minfs_state::domain::command::{ClientOp, Op};
 use minfs_state::domain::state::ALL_OWN;
+use minfs_state::storage::testing::plan_of;
 use tonic::Code;
 
 use super::*;
@@ -73,12 +73,7 @@ impl Rig {
                 checksums: Default::default(),
                 attributes: Default::default(),
                 condition: Default::default(),
-                plan: Some(AllocationPlan {
-                    block_size: 100,
-                    replication: 2,
-                    servers: servers.map(ServerId).to_vec(),
-                    scheme: None,
-                }),
+                plan: Some(plan_of(100, 2, &servers)),
             };
             self.state.apply(Op::Client(put)).unwrap();
         }

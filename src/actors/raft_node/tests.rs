@@ -16,6 +16,7 @@ use minfs_state::domain::command::{
 use minfs_state::domain::state::Stamp;
 use minfs_state::encoding::{FORMAT, OLDEST_FORMAT, decode_batch, digest};
 use minfs_state::space::SpaceStatus;
+use minfs_state::storage::testing::snapshot_of;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::consensus::{Consensus, ReadIndexError, WriteError};
@@ -71,16 +72,9 @@ impl Consensus for FakeConsensus {
 
     fn status(&self) -> RaftStatus {
         RaftStatus {
-            incarnation: 1,
             role: Role::Learner,
             term: 0,
-            leader: None,
-            last_log: None,
-            committed: None,
-            applied: None,
-            snapshot: None,
-            purged: None,
-            members: Vec::new(),
+            ..testing::node_status(Vec::new()).raft
         }
     }
 }
@@ -330,11 +324,7 @@ async fn commands_that_wait_together_share_a_log_entry() {
 async fn a_log_entry_ends_with_a_snapshot_so_that_a_backup_has_the_state_at_that_moment() {
     let mut fixture = fixture(ReadMode::Linearizable);
     let snapshot = Propose {
-        op: ClientOp::CreateSnapshot {
-            name: "moment".to_owned(),
-            at: Stamp::PRESENT,
-        }
-        .into(),
+        op: snapshot_of("moment", Stamp::PRESENT),
         ..create("/")
     };
     let _answers = [create("/a"), snapshot, create("/b")].map(|propose| fixture.propose(propose));

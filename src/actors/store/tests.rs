@@ -9,12 +9,13 @@ use minfs_raft::recovery::snapshot_if_ahead_of_log;
 use minfs_raft::state_machine::StateMachinePort;
 use minfs_raft::types::{Batch, Entry, EntryPayload, LeaderId, LogId};
 use minfs_state::domain::access::rights::Demand;
-use minfs_state::domain::command::{ClientOp, Command, Outcome};
+use minfs_state::domain::command::Outcome;
 use minfs_state::domain::state::Stamp;
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::domain::tree::walk::{LastLink, find};
 use minfs_state::encoding::encode_batch;
-use minfs_state::storage::{StateReader, Storage, StorageOptions};
+use minfs_state::storage::testing::{command_at, snapshot_of, storage_options};
+use minfs_state::storage::{StateReader, Storage};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use tempfile::TempDir;
 
@@ -24,30 +25,14 @@ use crate::testing::{create, target};
 const MAP_SIZE: u64 = 1 << 30;
 
 fn start(dir: &Path) -> (Addr<StoreActor>, AppliedIndex, StateReader) {
-    let storage = Storage::open(&StorageOptions {
-        dir: dir.to_owned(),
-        map_size: MAP_SIZE,
-        verify: true,
-    })
-    .unwrap();
+    let storage = Storage::open(&storage_options(dir, MAP_SIZE)).unwrap();
     let reader = storage.reader();
     let (store, applied) = StoreActor::new(storage).unwrap();
     (store.start(), applied, reader)
 }
 
 fn entry(index: u64, paths: &[&str]) -> Entry {
-    let commands: Vec<_> = paths
-        .iter()
-        .map(|path| Command {
-            max_file_size: None,
-            tenure: None,
-            time_ms: 1,
-            request_id: None,
-            digest: 0,
-            caller: Default::default(),
-            op: create(path),
-        })
-        .collect();
+    let commands: Vec<_> = paths.iter().map(|path| command_at(1, create(path))).collect();
     let log_id = LogId {
         leader_id: LeaderId { term: 1, node_id: 1 },
         index,
@@ -60,19 +45,7 @@ fn entry(index: u64, paths: &[&str]) -> Entry {
 
 /// An entry that creates a snapshot and nothing else.
 fn snapshot_entry(index: u64, name: &str) -> Entry {
-    let create = ClientOp::CreateSnapshot {
-        name: name.to_owned(),
-        at: Stamp::PRESENT,
-    };
-    let command = Command {
-        max_file_size: None,
-        tenure: None,
-        time_ms: 1,
-        request_id: None,
-        digest: 0,
-        caller: Default::default(),
-        op: create.into(),
-    };
+    let command = command_at(1, snapshot_of(name, Stamp::PRESENT));
     Entry {
         payload: EntryPayload::Normal(Batch(encode_batch(&[command]))),
         ..entry(index, &[])
@@ -116,12 +89,7 @@ async fn a_backup_gets_the_state_as_it_was_at_its_snapshot() {
 
     // Loading the copied records produces an identical state.
     let other = TempDir::new().unwrap();
-    let mut storage = Storage::open(&StorageOptions {
-        dir: other.path().to_owned(),
-        map_size: MAP_SIZE,
-        verify: true,
-    })
-    .unwrap();
+    let mut storage = Storage::open(&storage_options(other.path(), MAP_SIZE)).unwrap();
     let mut records = Vec::new();
     let collect = |(table, key, value): minfs_proto::state_hash::Record<'_>| {
         records.push((table, key.to_vec(), value.to_vec()));

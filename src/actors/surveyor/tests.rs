@@ -2,11 +2,11 @@
 
 use std::cell::{Cell, RefCell};
 
-use minfs_proto::ids::ServerId;
 use minfs_proto::path::CleanPath;
-use minfs_state::domain::command::{AllocationPlan, ClientOp, Outcome};
+use minfs_state::domain::command::Outcome;
 use minfs_state::domain::upkeep::replica_map::ReplicaMap;
 use minfs_state::domain::upkeep::tolerance::Exposure;
+use minfs_state::storage::testing::{plan_of, snapshot_of};
 
 use super::survey::{Cursor, page};
 use super::*;
@@ -27,25 +27,14 @@ fn stored() -> (TestState, DataServerReports) {
         });
     }
     for path in ["/a", "/b", "/kept"] {
-        let plan = AllocationPlan {
-            block_size: 4,
-            replication: 3,
-            servers: (1..=3).map(ServerId).collect(),
-            scheme: None,
-        };
+        let plan = plan_of(4, 3, &[1, 2, 3]);
         let Ok(Outcome::Allocated { inode, .. }) = state.apply(allocate(path, 4, Some(plan))) else {
             panic!("{path} has no blocks");
         };
         state.apply(finalize(path, inode, 4)).unwrap();
     }
     state
-        .apply(
-            ClientOp::CreateSnapshot {
-                name: "monday".to_owned(),
-                at: minfs_state::domain::state::Stamp::PRESENT,
-            }
-            .into(),
-        )
+        .apply(snapshot_of("monday", minfs_state::domain::state::Stamp::PRESENT))
         .unwrap();
     state.apply(delete("/kept")).unwrap();
     (state, reports)

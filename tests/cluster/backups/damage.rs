@@ -46,10 +46,9 @@ fn without(mut tree: Tree, names: &[&str]) -> Tree {
 async fn a_secured_cluster_gets_lost_blocks_back_and_a_damaged_backup_names_its_files() {
     let _turn = shared_turn();
     let mut cluster = Cluster::new(Setup {
-        nodes: 1,
         cluster: "{ default_replication: 1, heartbeat_timeout: 5m, permanent_down_threshold: 10m }",
         scheduler: "{ block_size: 1MiB }",
-        ..Setup::default()
+        ..Setup::with_nodes(1)
     });
     let mut data = DataServers::secured(&mut cluster, 2, &[]).await;
     let (client, dir) = (cluster.any_client().await, TempDir::new().unwrap());

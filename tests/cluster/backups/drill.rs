@@ -167,9 +167,8 @@ async fn before_the_fire(place: &str) -> (Tree, Moments) {
 /// Restores the backup onto one MetaServer and two DataServers, and returns what they have.
 async fn restored_cluster(backup: &str) -> Tree {
     let mut cluster = Cluster::new(Setup {
-        nodes: 1,
         cluster: "{ default_replication: 2 }",
-        ..Setup::default()
+        ..Setup::with_nodes(1)
     });
     let config = cluster.dir().join("config.yaml");
     let mut restore = Command::new(program("metaserver"));

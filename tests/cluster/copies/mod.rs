@@ -84,12 +84,7 @@ impl Scene {
         let turn = shared_turn();
         let top = TempDir::new().unwrap();
         tree::chmod(top.path(), 0o777);
-        let setup = Setup {
-            nodes: 1,
-            cluster: "{ default_replication: 1 }",
-            ..Setup::default()
-        };
-        let cluster = Cluster::formed(setup).await;
+        let cluster = Cluster::formed(Setup::unreplicated()).await;
         let data = DataServers::started(&cluster, 1).await;
         let client = cluster.any_client().await;
         client

@@ -11,11 +11,7 @@ use crate::support::minfs::done;
 #[tokio::test]
 async fn a_user_copies_the_present_or_the_moment_that_it_names() {
     let _turn = shared_turn();
-    let mut cluster = Cluster::new(Setup {
-        nodes: 1,
-        cluster: "{ default_replication: 1 }",
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::new(Setup::unreplicated());
     let _data = DataServers::secured(&mut cluster, 1, &[(Role::User, "anna")]).await;
     let admin = cluster.any_client().await;
     admin.create_with_parents("/home/anna/t/early").await.unwrap();

@@ -235,10 +235,9 @@ async fn one_user_ends_no_process_and_keeps_nobody_out() {
     let _turn = turn();
     // Debug programs on a busy machine are slow: no time limit may end bob's request, or the DataServer's life.
     let setup = Setup {
-        nodes: 1,
         server: "{ request_timeout: 60s }",
         cluster: "{ default_replication: 1, heartbeat_timeout: 60s, permanent_down_threshold: 120s }",
-        ..Setup::default()
+        ..Setup::with_nodes(1)
     };
     let mut scene = Scene::new(setup, (100, 100), Duration::from_secs(2)).await;
     let (times, outcomes) = scene.press(KINDS, 2, Duration::from_secs(1)).await;

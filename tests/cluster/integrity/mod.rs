@@ -51,9 +51,8 @@ impl Table {
 /// One MetaServer that converts, repairs and moves nothing unless a test asks for it.
 fn setup() -> Setup {
     Setup {
-        nodes: 1,
         scheduler: "{ erasure_delay: 1h, fsck_interval: 1s, gc_interval: 1s }",
-        ..Setup::default()
+        ..Setup::with_nodes(1)
     }
 }
 

@@ -23,14 +23,6 @@ use crate::support::wait::until_newest_format;
 /// The time limit for one program. It is long because the machine may be busy.
 const LIMIT: Duration = Duration::from_secs(300);
 
-fn one_node() -> Setup {
-    Setup {
-        nodes: 1,
-        cluster: "{ default_replication: 1 }",
-        ..Setup::default()
-    }
-}
-
 /// `None`: this machine cannot mount.
 async fn site(setup: Setup, data_servers: usize) -> Option<Site> {
     let points = MountPoints::new()?;
@@ -70,7 +62,7 @@ async fn work_in_turns_takes_few_log_entries() {
 
 async fn count_log_entries(arguments: &[&str]) {
     let _turn = turn();
-    let Some(mut site) = site(one_node(), 1).await else {
+    let Some(mut site) = site(Setup::unreplicated(), 1).await else {
         return;
     };
     site.run(site.python("counts.py").args(arguments), LIMIT).await;
@@ -100,7 +92,7 @@ async fn a_mount_has_the_features_of_a_linux_file_system() {
 
 async fn on_one_node(checks: &str, limit: Duration) {
     let _turn = shared_turn();
-    let Some(mut site) = site(one_node(), 1).await else {
+    let Some(mut site) = site(Setup::unreplicated(), 1).await else {
         return;
     };
     site.run(&mut site.python(checks), limit).await;
@@ -108,7 +100,7 @@ async fn on_one_node(checks: &str, limit: Duration) {
 
 async fn beside_a_gateway(checks: &str) {
     let _turn = shared_turn();
-    let Some(mut site) = site(one_node(), 1).await else {
+    let Some(mut site) = site(Setup::unreplicated(), 1).await else {
         return;
     };
     let gateway = Gateway::start(&site.cluster.servers(), &[]);
@@ -121,7 +113,7 @@ async fn beside_a_gateway(checks: &str) {
 async fn the_command_mounts_and_unmounts_in_every_way() {
     // It starts `minfs server`.
     let _turn = crate::standalone::turn();
-    let Some(mut site) = site(one_node(), 1).await else {
+    let Some(mut site) = site(Setup::unreplicated(), 1).await else {
         return;
     };
     let port = Port::free();
@@ -143,9 +135,8 @@ async fn mounts_outlive_servers_and_each_other() {
 async fn a_mount_writes_whole_blocks_as_shards() {
     let _turn = shared_turn();
     let setup = Setup {
-        nodes: 1,
         scheduler: "{ erasure_delay: 1h }",
-        ..Setup::default()
+        ..Setup::with_nodes(1)
     };
     let Some(mut site) = site(setup, 3).await else {
         return;
@@ -159,7 +150,7 @@ async fn a_mount_of_a_secured_cluster_has_the_rights_of_its_user() {
     let Some(points) = MountPoints::new() else {
         return;
     };
-    let mut cluster = Cluster::new(one_node());
+    let mut cluster = Cluster::new(Setup::unreplicated());
     let users = [(Role::User, "anna"), (Role::User, "guest")];
     let data_servers = DataServers::secured(&mut cluster, 1, &users).await;
     cluster.add_user("anna", "/anna", Right::Write).await;
@@ -179,7 +170,7 @@ async fn a_full_cluster_refuses_writes_and_loses_nothing() {
     let Some(points) = MountPoints::new() else {
         return;
     };
-    let cluster = Cluster::formed(one_node()).await;
+    let cluster = Cluster::formed(Setup::unreplicated()).await;
     let mut data_servers = DataServers::new(cluster.servers(), 1);
     let Some(disk) = SmallDisk::mount(data_servers.data_dir(0), 48) else {
         return;
@@ -205,14 +196,13 @@ async fn a_full_metaserver_gives_enospc_and_loses_no_closed_file() {
     };
     let mut cluster = Cluster::new(Setup {
         database: "{ min_free_space: 24MiB }",
-        ..one_node()
+        ..Setup::unreplicated()
     });
     let at = cluster.data_dir(0).to_owned();
     let Some(disk) = SmallDisk::mount(&at, 64) else {
         return;
     };
-    cluster.bootstrap(0);
-    cluster.complete().await;
+    cluster.form().await;
     until_newest_format(&cluster.any_client().await).await;
     let data_servers = DataServers::started(&cluster, 1).await;
     let mut site = Site {

@@ -17,7 +17,7 @@ use minfs_proto::admin::Right;
 use minfs_proto::blocks::ReadRequest;
 use minfs_proto::blocks::blocks_client::BlocksClient;
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
-use minfs_proto::dfs::{BlockLocations, GetBlockLocationsRequest, ReadBlockRequest};
+use minfs_proto::dfs::{BlockLocations, ReadBlockRequest};
 use minfs_proto::ids::{BlockId, PATCHED_FROM};
 use minfs_security::old_clients::address_for_old_clients;
 use minfs_security::{Mode, Role};
@@ -27,16 +27,16 @@ use tonic::{Code, Status};
 use self::file::{BLOCK, PatchedFile};
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, connect, connect_with, shared_turn};
+use crate::support::requests;
 use crate::support::wait::{until, until_newest_format};
 
 /// Each of three DataServers lacks some blocks. No past keeps a block.
 fn setup() -> Setup {
     Setup {
-        nodes: 1,
         cluster: "{ default_replication: 2 }",
         scheduler: "{ block_size: 1500000, gc_interval: 1s }",
         history: "{ keep: 0 }",
-        ..Setup::default()
+        ..Setup::with_nodes(1)
     }
 }
 
@@ -54,10 +54,7 @@ pub async fn whole(client: &Client, path: &str) -> Vec<u8> {
 }
 
 async fn old_locations(meta: Channel, path: &str) -> Vec<BlockLocations> {
-    let request = GetBlockLocationsRequest {
-        path: path.to_owned(),
-        ..GetBlockLocationsRequest::default()
-    };
+    let request = requests::locations(path, 0);
     let answer = MetaServerServiceClient::new(meta)
         .get_block_locations(request)
         .await;
@@ -276,8 +273,7 @@ async fn a_secured_cluster_assembles_for_who_has_a_ticket_and_for_old_clients() 
     let servers = ["ds-0", "ds-1", "ds-2"].map(|id| (Role::DataServer, id));
     cluster.certify(&[&servers[..], &[(Role::User, "anna")]].concat());
     cluster.secure_with_old_clients(Mode::Required, "[127.0.0.0/8]");
-    cluster.bootstrap(0);
-    cluster.complete().await;
+    cluster.form().await;
     // Only that format records which DataServers assemble.
     until_newest_format(&cluster.any_client().await).await;
     let mut data = DataServers::new(cluster.servers(), 3);

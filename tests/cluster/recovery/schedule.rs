@@ -16,17 +16,15 @@ async fn the_leader_makes_backups_and_deletes_old_ones() {
         return;
     };
     let mut cluster = Cluster::new(Setup {
-        nodes: 1,
         history: "{ keep: 2s }",
         backup: "{ to: 's3://disaster/minfs', every: 1s, keep: 3s }".to_owned(),
-        ..Setup::default()
+        ..Setup::with_nodes(1)
     });
     let environment = s3.environment();
     for (name, value) in &environment {
         cluster.environment(0, name, Path::new(value));
     }
-    cluster.bootstrap(0);
-    cluster.complete().await;
+    cluster.form().await;
     let servers = cluster.servers();
     let run = |arguments: &[&str]| {
         let mut command = minfs(&servers, arguments);

@@ -13,10 +13,7 @@ use crate::history::{self, Answer, Op};
 use crate::model::BLOCK;
 
 fn target(path: &str) -> Option<Target> {
-    Some(Target {
-        directory: 0,
-        path: path.to_owned(),
-    })
+    Some(path.into())
 }
 
 fn request(operation: Change) -> ChangeRequest {

@@ -14,14 +14,6 @@ use tonic::Status;
 
 use super::*;
 
-fn declared(id: u64, replicas: &[&str], data: &[u8]) -> WriteBlockMetadata {
-    WriteBlockMetadata {
-        length: Some(data.len() as u64),
-        crc32c: Some(crc32c::crc32c(data)),
-        ..metadata(id, replicas)
-    }
-}
-
 async fn write_directly(
     writes: &DirectWrites,
     to: &Node,

@@ -21,7 +21,7 @@ use crate::channels::Channels;
 use crate::convert::ToProto;
 use crate::identity::ClusterId;
 use crate::network::Network;
-use crate::types::{LeaderId, LogId, Node, TypeConfig, Vote};
+use crate::types::{LogId, Node, TypeConfig, Vote};
 
 fn stamped<T>(message: T, cluster: &str, from: &str, target: &str) -> Request<T> {
     let mut request = Request::new(message);
@@ -33,10 +33,7 @@ fn stamped<T>(message: T, cluster: &str, from: &str, target: &str) -> Request<T>
 }
 
 fn vote_request(term: u64) -> pb::VoteRequest {
-    let vote = Vote {
-        leader_id: LeaderId { term, node_id: 1 },
-        committed: false,
-    };
+    let vote = Vote::new(term, 1);
     VoteRequest::<TypeConfig>::new(vote, None).to_proto()
 }
 
@@ -119,13 +116,7 @@ async fn a_refused_vote_request_is_an_error_and_no_vote() {
     let other = TestNode::start("meta-2", Some(ClusterId::random())).await;
     let mut network = Network::new(mine.identity.clone(), Channels::default());
     let mut peer = network.new_client(other.id(), &other.node).await;
-    let vote = Vote {
-        leader_id: LeaderId {
-            term: 9,
-            node_id: mine.id(),
-        },
-        committed: false,
-    };
+    let vote = Vote::new(9, mine.id());
     for error in [
         peer.pre_vote(VoteRequest::new(vote, None), RPCOption::new(LONG))
             .await
@@ -147,19 +138,12 @@ async fn a_peer_that_does_not_respond_is_an_error() {
     let node = Node {
         name: "silent".into(),
         raft_addr,
-        grpc_addr: String::new(),
         ..Node::default()
     };
     let mut network = Network::new(mine.identity.clone(), Channels::default());
     let mut peer = network.new_heartbeat_client(77, &node).await;
     let option = RPCOption::new(Duration::from_millis(100));
-    let vote = Vote {
-        leader_id: LeaderId {
-            term: 9,
-            node_id: mine.id(),
-        },
-        committed: true,
-    };
+    let vote = Vote::new_committed(9, mine.id());
     peer.pre_vote(VoteRequest::new(vote, None), option.clone())
         .await
         .unwrap_err();
@@ -220,13 +204,7 @@ impl Caller {
 }
 
 fn leader_vote(term: u64) -> Option<pb::Vote> {
-    Some(
-        Vote {
-            leader_id: LeaderId { term, node_id: 1 },
-            committed: true,
-        }
-        .to_proto(),
-    )
+    Some(Vote::new_committed(term, 1).to_proto())
 }
 
 fn entry(term: u64, index: u64) -> pb::Entry {
@@ -243,7 +221,6 @@ async fn invalid_requests_are_refused() {
     let mut caller = Caller::of(&node, cluster).await;
 
     let good = pb::AppendRequest {
-        clock_ms: 0,
         vote: leader_vote(2),
         entries: vec![entry(1, 0)],
         ..Default::default()
@@ -399,7 +376,6 @@ async fn invalid_snapshots_are_refused_and_leave_no_files() {
     let node = TestNode::start("meta-1", Some(cluster)).await;
     let mut caller = Caller::of(&node, cluster).await;
     let append = pb::AppendRequest {
-        clock_ms: 0,
         vote: leader_vote(2),
         entries: vec![entry(1, 0), entry(1, 1), entry(1, 2)],
         leader_commit: Some(log_id(1, 1, 1).to_proto()),

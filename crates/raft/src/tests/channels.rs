@@ -34,7 +34,6 @@ impl PeerAddress {
         Node {
             name: PEER.into(),
             raft_addr: self.address.clone(),
-            grpc_addr: String::new(),
             ..Node::default()
         }
     }

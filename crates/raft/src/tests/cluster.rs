@@ -85,7 +85,6 @@ impl TestNode {
         let node = Node {
             name: name.to_owned(),
             raft_addr,
-            grpc_addr: String::new(),
             ..Node::default()
         };
         let (space, watched) = watch::channel(SpaceStatus::with(u64::MAX, 0));

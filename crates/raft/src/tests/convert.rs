@@ -14,7 +14,7 @@ use crate::convert::{
 };
 use crate::ports::{Snapshot, SnapshotData};
 use crate::types::{
-    Entry, EntryPayload, LeaderId, LogId, Membership, Node, SnapshotMeta, StoredMembership, TypeConfig, Vote,
+    Entry, EntryPayload, LogId, Membership, Node, SnapshotMeta, StoredMembership, TypeConfig, Vote,
 };
 
 fn node(name: &str) -> Node {
@@ -34,10 +34,7 @@ fn joint() -> Membership {
 #[test]
 fn append_requests_survive_encoding() {
     let request = AppendEntriesRequest::<TypeConfig> {
-        vote: Vote {
-            leader_id: LeaderId { term: 4, node_id: 2 },
-            committed: true,
-        },
+        vote: Vote::new_committed(4, 2),
         prev_log_id: Some(log_id(1, 1, 6)),
         entries: vec![
             batch(7, "seven"),
@@ -66,13 +63,7 @@ fn append_requests_survive_encoding() {
 
 #[test]
 fn votes_and_leadership_transfers_survive_encoding() {
-    let vote = Vote {
-        leader_id: LeaderId {
-            term: 4,
-            node_id: u64::MAX,
-        },
-        committed: false,
-    };
+    let vote = Vote::new(4, u64::MAX);
     let mut request = VoteRequest::<TypeConfig>::new(vote, Some(log_id(3, 2, 1)));
     request.leadership_transfer_from = Some(Vote::new_committed(1, 2));
     assert_eq!(VoteRequest::from_proto(request.clone().to_proto()), Ok(request));
@@ -90,10 +81,7 @@ fn votes_and_leadership_transfers_survive_encoding() {
 
 #[test]
 fn append_responses_survive_encoding_unless_they_are_impossible() {
-    let higher = Vote {
-        leader_id: LeaderId { term: 9, node_id: 1 },
-        committed: false,
-    };
+    let higher = Vote::new(9, 1);
     let span = |prev: Option<u64>, last: Option<u64>| Span {
         prev: prev.map(|index| log_id(1, 1, index)),
         last: last.map(|index| log_id(1, 1, index)),

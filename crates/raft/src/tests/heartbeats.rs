@@ -5,23 +5,19 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt;
-use futures::stream::BoxStream;
-use minfs_daemon::connections::Routes;
 use minfs_proto::raft as pb;
-use minfs_proto::raft::raft_service_server::{RaftService, RaftServiceServer};
 use openraft::RaftNetworkFactory;
 use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::AppendEntriesRequest;
 use tempfile::TempDir;
-use tokio::net::TcpListener;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::Streaming;
 
+use super::follower::{FakeFollower, Responses, serve};
 use super::log_id;
-use super::serve_without_admission;
 use crate::channels::Channels;
 use crate::identity::{ClusterId, Identity};
 use crate::network::{Network, PeerClient};
-use crate::types::{LeaderId, Node, TypeConfig, Vote};
+use crate::types::{TypeConfig, Vote};
 
 /// What the follower does with a heartbeat. The test sends it as the leader's commit index.
 const ANSWER: u64 = 0;
@@ -33,16 +29,10 @@ struct Follower {
     streams: Arc<AtomicUsize>,
 }
 
-#[tonic::async_trait]
-impl RaftService for Follower {
-    type AppendStreamStream = BoxStream<'static, Result<pb::AppendResponse, Status>>;
-
-    async fn append_stream(
-        &self,
-        request: Request<Streaming<pb::AppendRequest>>,
-    ) -> Result<Response<Self::AppendStreamStream>, Status> {
+impl FakeFollower for Follower {
+    fn respond(&self, requests: Streaming<pb::AppendRequest>) -> Responses {
         self.streams.fetch_add(1, Ordering::Relaxed);
-        let answers = futures::stream::unfold(Some(request.into_inner()), |requests| async move {
+        let answers = futures::stream::unfold(Some(requests), |requests| async move {
             let mut requests = requests?;
             let request = requests.message().await.ok()??;
             let answer = Ok(pb::AppendResponse {
@@ -55,38 +45,13 @@ impl RaftService for Follower {
                 _ => std::future::pending().await,
             }
         });
-        Ok(Response::new(answers.boxed()))
-    }
-
-    async fn vote(&self, _: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
-        Err(Status::unimplemented("vote"))
-    }
-
-    async fn pre_vote(&self, _: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
-        Err(Status::unimplemented("pre_vote"))
-    }
-
-    async fn install_snapshot(
-        &self,
-        _: Request<Streaming<pb::SnapshotChunk>>,
-    ) -> Result<Response<pb::SnapshotResponse>, Status> {
-        Err(Status::unimplemented("install_snapshot"))
-    }
-
-    async fn transfer_leader(
-        &self,
-        _: Request<pb::TransferLeaderRequest>,
-    ) -> Result<Response<pb::TransferLeaderResponse>, Status> {
-        Err(Status::unimplemented("transfer_leader"))
+        answers.boxed()
     }
 }
 
 async fn heartbeat(peer: &mut PeerClient, action: u64, timeout: Duration) -> bool {
     let request: AppendEntriesRequest<TypeConfig> = AppendEntriesRequest {
-        vote: Vote {
-            leader_id: LeaderId { term: 1, node_id: 1 },
-            committed: true,
-        },
+        vote: Vote::new_committed(1, 1),
         prev_log_id: Some(log_id(1, 1, 5)),
         entries: Vec::new(),
         leader_commit: Some(log_id(1, 1, action)),
@@ -100,20 +65,9 @@ async fn heartbeats_use_one_stream_until_it_closes_or_one_is_not_answered() {
     let dir = TempDir::new().unwrap();
     let identity = Identity::open(dir.path(), "meta-1").unwrap();
     identity.claim(ClusterId::random()).unwrap();
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let raft_addr = listener.local_addr().unwrap().to_string();
     let follower = Follower::default();
     let streams = || follower.streams.load(Ordering::Relaxed);
-    serve_without_admission(
-        listener,
-        Routes::default().with(RaftServiceServer::new(follower.clone())),
-    );
-    let node = Node {
-        name: "follower".into(),
-        raft_addr,
-        grpc_addr: String::new(),
-        ..Node::default()
-    };
+    let node = serve("follower", follower.clone()).await;
     let mut network = Network::new(identity, Channels::default());
     let mut peer = network.new_heartbeat_client(2, &node).await;
     let (long, short) = (Duration::from_secs(20), Duration::from_millis(50));

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use super::log_store::chunks;
 use super::{batch, log_id};
 use crate::log_store::{self, LogLimits, LogStore};
-use crate::types::{Entry, LeaderId, Vote};
+use crate::types::{Entry, Vote};
 
 fn open(dir: &Path) -> LogStore {
     LogStore::open(dir, limits()).unwrap()
@@ -43,10 +43,7 @@ fn newest(dir: &Path) -> PathBuf {
 }
 
 fn vote(term: u64) -> Vote {
-    Vote {
-        leader_id: LeaderId { term, node_id: 1 },
-        committed: false,
-    }
+    Vote::new(term, 1)
 }
 
 fn entry(index: u64) -> Entry {

@@ -4,29 +4,25 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use futures::StreamExt;
-use futures::stream::BoxStream;
-use minfs_daemon::connections::Routes;
 use minfs_proto::raft as pb;
-use minfs_proto::raft::raft_service_server::{RaftService, RaftServiceServer};
 use openraft::RaftNetworkFactory;
 use openraft::errors::RPCError;
 use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::AppendEntriesRequest;
 use tempfile::TempDir;
-use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Status, Streaming};
 
-use super::serve_without_admission;
+use super::follower::{FakeFollower, Responses, serve};
 use super::{batch, log_id};
-use crate::channels::{Channels, MAX_MESSAGE_BYTES};
+use crate::channels::Channels;
 use crate::convert::ToProto;
 use crate::identity::{ClusterId, Identity};
 use crate::network::{Network, PeerClient};
 use crate::pipeline::{Commits, MAX_REQUESTS};
-use crate::types::{LeaderId, Node, TypeConfig, Vote};
+use crate::types::{TypeConfig, Vote};
 
 type Answers = mpsc::Sender<Result<pb::AppendResponse, Status>>;
 
@@ -36,15 +32,8 @@ struct Follower {
     answers: Mutex<Option<mpsc::Receiver<Result<pb::AppendResponse, Status>>>>,
 }
 
-#[tonic::async_trait]
-impl RaftService for Follower {
-    type AppendStreamStream = BoxStream<'static, Result<pb::AppendResponse, Status>>;
-
-    async fn append_stream(
-        &self,
-        request: Request<Streaming<pb::AppendRequest>>,
-    ) -> Result<Response<Self::AppendStreamStream>, Status> {
-        let mut requests = request.into_inner();
+impl FakeFollower for Follower {
+    fn respond(&self, mut requests: Streaming<pb::AppendRequest>) -> Responses {
         let received = self.received.lock().unwrap().take().unwrap();
         let answers = self.answers.lock().unwrap().take().unwrap();
         tokio::spawn(async move {
@@ -52,29 +41,7 @@ impl RaftService for Follower {
                 received.send(request).ok();
             }
         });
-        Ok(Response::new(ReceiverStream::new(answers).boxed()))
-    }
-
-    async fn vote(&self, _: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
-        Err(Status::unimplemented("vote"))
-    }
-
-    async fn pre_vote(&self, _: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
-        Err(Status::unimplemented("pre_vote"))
-    }
-
-    async fn install_snapshot(
-        &self,
-        _: Request<Streaming<pb::SnapshotChunk>>,
-    ) -> Result<Response<pb::SnapshotResponse>, Status> {
-        Err(Status::unimplemented("install_snapshot"))
-    }
-
-    async fn transfer_leader(
-        &self,
-        _: Request<pb::TransferLeaderRequest>,
-    ) -> Result<Response<pb::TransferLeaderResponse>, Status> {
-        Err(Status::unimplemented("transfer_leader"))
+        ReceiverStream::new(answers).boxed()
     }
 }
 
@@ -96,16 +63,7 @@ async fn scene() -> Scene {
         answers: Mutex::new(Some(to_leader)),
     };
 
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let raft_addr = listener.local_addr().unwrap().to_string();
-    let service = RaftServiceServer::new(follower).max_decoding_message_size(MAX_MESSAGE_BYTES);
-    serve_without_admission(listener, Routes::default().with(service));
-    let node = Node {
-        name: "follower".into(),
-        raft_addr,
-        grpc_addr: String::new(),
-        ..Node::default()
-    };
+    let node = serve("follower", follower).await;
     let peer = Network::new(identity, Channels::default())
         .with_response_timeout(Duration::from_secs(1))
         .new_client(2, &node)
@@ -120,10 +78,7 @@ async fn scene() -> Scene {
 
 fn request(index: u64, bytes: usize) -> AppendEntriesRequest<TypeConfig> {
     AppendEntriesRequest {
-        vote: Vote {
-            leader_id: LeaderId { term: 1, node_id: 1 },
-            committed: true,
-        },
+        vote: Vote::new_committed(1, 1),
         prev_log_id: index.checked_sub(1).map(|index| log_id(1, 1, index)),
         entries: vec![batch(index, vec![0; bytes])],
         leader_commit: None,

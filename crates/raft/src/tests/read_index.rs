@@ -5,21 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use futures::stream::BoxStream;
-use minfs_daemon::connections::Routes;
 use minfs_proto::raft as pb;
-use minfs_proto::raft::raft_service_server::{RaftService, RaftServiceServer};
-use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
-use tokio::net::TcpListener;
+use openraft::raft::AppendEntriesRequest;
 use tokio::sync::watch;
 use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::Streaming;
 
 use super::cluster::{LONG, TestNode};
-use super::serve_without_admission;
-use crate::convert::{AppendOutcome, FromProto, Span, ToProto};
+use super::follower::{FakeFollower, Responses, serve};
+use crate::convert::{AppendOutcome, FromProto, Span};
 use crate::identity::ClusterId;
-use crate::types::{EntryPayload, Node, TypeConfig};
+use crate::types::{EntryPayload, TypeConfig};
 
 #[derive(Default)]
 struct Progress {
@@ -37,20 +33,6 @@ struct Progress {
 struct Follower(Arc<watch::Sender<Progress>>);
 
 impl Follower {
-    async fn start(&self, name: &str) -> Node {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let raft_addr = listener.local_addr().unwrap().to_string();
-        serve_without_admission(
-            listener,
-            Routes::default().with(RaftServiceServer::new(self.clone())),
-        );
-        Node {
-            name: name.to_owned(),
-            raft_addr,
-            ..Node::default()
-        }
-    }
-
     async fn until(&self, fact: impl Fn(&Progress) -> bool) {
         self.0.subscribe().wait_for(fact).await.unwrap();
     }
@@ -75,15 +57,9 @@ impl Follower {
     }
 }
 
-#[tonic::async_trait]
-impl RaftService for Follower {
-    type AppendStreamStream = BoxStream<'static, Result<pb::AppendResponse, Status>>;
-
-    async fn append_stream(
-        &self,
-        request: Request<Streaming<pb::AppendRequest>>,
-    ) -> Result<Response<Self::AppendStreamStream>, Status> {
-        let (follower, mut requests) = (self.clone(), request.into_inner());
+impl FakeFollower for Follower {
+    fn respond(&self, mut requests: Streaming<pb::AppendRequest>) -> Responses {
+        let follower = self.clone();
         let (answers, in_order) = tokio::sync::mpsc::unbounded_channel();
         tokio::spawn(async move {
             while let Ok(Some(request)) = requests.message().await {
@@ -92,34 +68,7 @@ impl RaftService for Follower {
             }
         });
         let answers = UnboundedReceiverStream::new(in_order).filter_map(async |answer| answer.await.ok()?);
-        Ok(Response::new(answers.map(Ok).boxed()))
-    }
-
-    async fn vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
-        let request: VoteRequest<TypeConfig> = FromProto::from_proto(request.into_inner()).unwrap();
-        let granted = VoteResponse::<TypeConfig>::new(request.vote, None, true);
-        Ok(Response::new(granted.to_proto()))
-    }
-
-    async fn pre_vote(
-        &self,
-        request: Request<pb::VoteRequest>,
-    ) -> Result<Response<pb::VoteResponse>, Status> {
-        self.vote(request).await
-    }
-
-    async fn install_snapshot(
-        &self,
-        _: Request<Streaming<pb::SnapshotChunk>>,
-    ) -> Result<Response<pb::SnapshotResponse>, Status> {
-        Err(Status::unimplemented("install_snapshot"))
-    }
-
-    async fn transfer_leader(
-        &self,
-        _: Request<pb::TransferLeaderRequest>,
-    ) -> Result<Response<pb::TransferLeaderResponse>, Status> {
-        Err(Status::unimplemented("transfer_leader"))
+        answers.map(Ok).boxed()
     }
 }
 
@@ -131,8 +80,8 @@ async fn responses_to_requests_from_before_a_read_do_not_confirm_it() {
     let (first, second) = (Follower::default(), Follower::default());
     let members = BTreeMap::from([
         (leader.id(), leader.node.clone()),
-        (1, first.start("first").await),
-        (2, second.start("second").await),
+        (1, serve("first", first.clone()).await),
+        (2, serve("second", second.clone()).await),
     ]);
     leader.raft.initialize(members).await.unwrap();
     leader.applied(1).await;

@@ -5,18 +5,20 @@ use std::path::Path;
 use std::sync::OnceLock;
 
 use minfs_proto::ids::{InodeId, ServerId};
-use minfs_proto::path::CleanPath;
 use minfs_proto::raft as pb;
 use prost::Message;
 use tempfile::TempDir;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::snapshot::{SnapshotFile, decode_meta, encode_meta};
-use super::{LogRecord, RecordContent, Storage, StorageOptions};
-use crate::domain::command::{
-    AllocationPlan, AttributeChange, ClientOp, Command, Condition, NewKind, Op, Replace, Target, UpkeepOp,
+pub use super::testing::target;
+use super::testing::{
+    allocation, command_at, link, log_record, mkdir, plan_of, register_server, remove, rename, snapshot_of,
+    storage_options, touch,
 };
-use crate::domain::state::{ALL_OWN, Checksums, ServerStatus, Stamp};
+use super::{RecordContent, Storage};
+use crate::domain::command::{AttributeChange, ClientOp, Command, Condition, Op, Replace, UpkeepOp};
+use crate::domain::state::{Checksums, ServerStatus, Stamp};
 use crate::encoding::{decode_batch, encode_batch};
 
 /// Decodes a batch of the log. Checks that encoding and decoding it again gives the same commands, and that the storage
@@ -27,7 +29,9 @@ pub fn command(data: &[u8]) {
     assert_eq!(again.as_ref(), Ok(&commands));
     let (_dir, mut storage) = sample_state();
     for index in 2..4 {
-        let answers = storage.apply(&[record(index, RecordContent::Batch(data.to_vec().into()))]);
+        let mut record = log_record(index, &[]);
+        record.content = RecordContent::Batch(data.to_vec().into());
+        let answers = storage.apply(&[record]);
         let answers =
             answers.unwrap_or_else(|error| panic!("a committed entry must not stop the node: {error}"));
         assert_eq!(answers[0].len(), commands.len());
@@ -82,7 +86,7 @@ pub fn snapshot(data: &[u8]) {
         }
     }
     // Whether the snapshot was installed or refused, the storage must still be able to apply entries.
-    let answers = storage.apply(&[record(2, RecordContent::Batch(encode_batch(&sample_commands())))]);
+    let answers = storage.apply(&[log_record(2, &sample_commands())]);
     assert!(answers.is_ok(), "{answers:?}");
 }
 
@@ -126,16 +130,6 @@ fn names(dir: &Path) -> Vec<String> {
     names
 }
 
-fn record(index: u64, content: RecordContent) -> LogRecord {
-    LogRecord {
-        log_id: pb::LogId {
-            leader: Some(pb::LeaderId { term: 1, node: 1 }),
-            index,
-        },
-        content,
-    }
-}
-
 /// Creates an empty state. Its files are in memory if the system has `/dev/shm`.
 fn empty() -> (TempDir, Storage) {
     let memory = Path::new("/dev/shm");
@@ -144,11 +138,7 @@ fn empty() -> (TempDir, Storage) {
         false => TempDir::new(),
     };
     let dir = dir.expect("cannot create a directory");
-    let options = StorageOptions {
-        dir: dir.path().to_owned(),
-        map_size: 16 << 20,
-        verify: true,
-    };
+    let options = storage_options(dir.path(), 16 << 20);
     let storage = Storage::open(&options).expect("cannot open an empty directory");
     (dir, storage)
 }
@@ -156,7 +146,7 @@ fn empty() -> (TempDir, Storage) {
 /// Creates a state and applies [`sample_commands`] to it.
 fn sample_state() -> (TempDir, Storage) {
     let (dir, mut storage) = empty();
-    let applied = storage.apply(&[record(1, RecordContent::Batch(encode_batch(&sample_commands())))]);
+    let applied = storage.apply(&[log_record(1, &sample_commands())]);
     applied.expect("cannot apply valid commands");
     (dir, storage)
 }
@@ -169,10 +159,10 @@ pub fn sample_commands() -> Vec<Command> {
         status: ServerStatus::Unhealthy,
     }));
     ops.extend([
-        create("/d", NewKind::Directory),
-        create("/d/e", NewKind::Directory),
-        create("/d/f", NewKind::File),
-        create("/link", NewKind::Symlink("d/../d/f".to_owned())),
+        mkdir("/d"),
+        mkdir("/d/e"),
+        touch("/d/f"),
+        link("/link", "d/../d/f"),
         allocate("/d/f", 10, false),
         Op::Client(ClientOp::Finalize {
             target: target("/link"),
@@ -187,72 +177,28 @@ pub fn sample_commands() -> Vec<Command> {
             condition: Condition::Any,
             block_checksums: Vec::new(),
         }),
-        Op::Client(ClientOp::CreateSnapshot {
-            name: "before".to_owned(),
-            at: Stamp::PRESENT,
-        }),
-        Op::Client(ClientOp::Rename {
-            from: target("/d/f"),
-            to: target("/d/e/g"),
-            replace: Replace::Yes,
-        }),
+        snapshot_of("before", Stamp::PRESENT),
+        rename("/d/f", "/d/e/g", Replace::Yes),
         allocate("/d/f", 20, true),
         allocate("/open", 5, false),
-        create("/gone", NewKind::Directory),
-        create("/gone/x", NewKind::File),
-        Op::Client(ClientOp::Delete {
-            target: target("/gone"),
-            recursive: true,
-        }),
+        mkdir("/gone"),
+        touch("/gone/x"),
+        remove("/gone", true),
         Op::Upkeep(UpkeepOp::AddServedTime { ms: 600_000 }),
     ]);
     ops.into_iter()
         .map(|op| Command {
-            max_file_size: None,
-            tenure: None,
-            time_ms: 1_700_000_000_000,
-            request_id: None,
-            digest: 0,
             caller: "anna".into(),
-            op,
+            ..command_at(1_700_000_000_000, op)
         })
         .collect()
 }
 
-/// Converts a path into a request target. Panics if the path is invalid.
-pub fn target(raw: &str) -> Target {
-    CleanPath::parse(raw).expect("invalid path").into()
-}
-
-fn create(raw: &str, kind: NewKind) -> Op {
-    Op::Client(ClientOp::Create {
-        target: target(raw),
-        kind,
-        attributes: AttributeChange::default(),
-    })
-}
-
 fn register(n: u32) -> Op {
-    Op::Upkeep(UpkeepOp::RegisterDataServer {
-        id: format!("ds-{n}"),
-        addr: format!("ds-{n}:8000"),
-        own_from: ALL_OWN,
-    })
+    register_server(&format!("ds-{n}"), &format!("ds-{n}:8000"))
 }
 
 fn allocate(raw: &str, size: u64, staged: bool) -> Op {
-    Op::Client(ClientOp::Allocate {
-        before: 0,
-        target: target(raw),
-        size,
-        plan: Some(AllocationPlan {
-            block_size: 4,
-            replication: 2,
-            servers: [1, 2, 3].map(ServerId).to_vec(),
-            scheme: None,
-        }),
-        staged,
-        wishes: Default::default(),
-        block_checksums: Vec::new(),
-    })
+    let plan = plan_of(4, 2, &[1, 2, 3]);
+    Op::Client(allocation(target(raw), size, Some(plan), staged))
 }

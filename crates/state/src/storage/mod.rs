@@ -45,6 +45,9 @@ pub mod scratch;
 pub mod snapshot;
 mod state_dir;
 pub mod tables;
+#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
+pub mod testing;
 #[cfg(test)]
 mod tests;
 

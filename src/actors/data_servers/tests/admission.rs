@@ -57,11 +57,7 @@ async fn the_second_live_server_with_the_same_id_is_refused() {
     assert_eq!(harness.state.servers()[0].addr, "a:1");
 
     // Once the registered DataServer has left, the second one replaces it.
-    let gone = DataServerLeft {
-        id: "ds-1".to_owned(),
-        addr: None,
-        connection: Some(1),
-    };
+    let gone = departure("ds-1", Some(1));
     harness.actor.send(gone).await.unwrap();
     harness.receive(at("b:1", 1, vec![])).await.unwrap();
     assert_eq!(harness.state.servers()[0].addr, "b:1");
@@ -202,11 +198,7 @@ async fn a_disk_with_a_new_id_keeps_its_own_from() {
     harness.becomes(1, Role::Leader).await;
     for (n, own_from) in [(1, Some(0)), (4, Some(10))] {
         harness.receive(heartbeat(n, vec![5, 15])).await.unwrap();
-        let left = DataServerLeft {
-            id: format!("ds-{n}"),
-            addr: None,
-            connection: None,
-        };
+        let left = departure(&format!("ds-{n}"), None);
         harness.actor.send(left).await.unwrap();
         let renamed = HeartbeatReceived {
             id: format!("new-{n}"),
@@ -220,11 +212,7 @@ async fn a_disk_with_a_new_id_keeps_its_own_from() {
         );
     }
     // Block 20 was never allocated: it is another disk.
-    let left = DataServerLeft {
-        id: "new-1".to_owned(),
-        addr: None,
-        connection: None,
-    };
+    let left = departure("new-1", None);
     harness.actor.send(left).await.unwrap();
     let other = HeartbeatReceived {
         id: "other".to_owned(),

@@ -22,6 +22,7 @@ use minfs_state::domain::upkeep::fsck::{FsckPlan, FsckSettings, Ledger, Policy, 
 use minfs_state::domain::upkeep::replica_map::testing::holds;
 use minfs_state::domain::upkeep::replica_map::{ReplicaMap, ReportedServer, number_of};
 use minfs_state::domain::upkeep::slices::read_runs;
+use minfs_state::storage::testing::plan_of;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
@@ -142,12 +143,7 @@ impl World {
 
     /// Writes the file as a client does. Returns whether the write was acknowledged.
     fn write(&mut self, scheme: Option<Scheme>) -> bool {
-        let mut plan = AllocationPlan {
-            block_size: SIZE,
-            replication: 3,
-            servers: [1, 4, 6, 7].map(ServerId).to_vec(),
-            scheme: None,
-        };
+        let mut plan = plan_of(SIZE, 3, &[1, 4, 6, 7]);
         if let Some(scheme) = scheme {
             let place = |server: ServerId| FailureDomains {
                 zone: 0,

@@ -26,21 +26,9 @@ impl Harness {
     }
 }
 
-async fn leader_of_five() -> Harness {
-    let harness = Harness::new().with_three();
-    for n in 4..=5 {
-        harness.state.apply(registration_of(n)).unwrap();
-    }
-    harness.becomes(1, Role::Leader).await;
-    for n in 1..=5 {
-        harness.receive(heartbeat(n, vec![])).await.unwrap();
-    }
-    harness
-}
-
 #[actix::test]
 async fn who_assembles_is_recorded_as_soon_as_the_format_allows_it() {
-    let harness = leader_of_five().await;
+    let harness = leader_of(5).await;
     let assemblers = || {
         let servers = harness.state.servers().into_iter();
         Vec::from_iter(
@@ -74,7 +62,7 @@ async fn who_assembles_is_recorded_as_soon_as_the_format_allows_it() {
 
 #[actix::test]
 async fn a_zone_is_recorded_once_and_decides_where_blocks_go() {
-    let mut harness = leader_of_five().await;
+    let mut harness = leader_of(5).await;
     harness.proposed().await;
     let beats = || async {
         for n in 1..=5 {
@@ -106,7 +94,7 @@ async fn a_zone_is_recorded_once_and_decides_where_blocks_go() {
 
 #[actix::test]
 async fn drained_servers_and_those_in_maintenance_get_no_blocks() {
-    let harness = leader_of_five().await;
+    let harness = leader_of(5).await;
     assert_eq!(harness.eight_targets(), [1, 2, 3, 4, 5].into());
     harness.set_mode(1, ServerMode::Draining).await;
     let ended = ServerMode::Maintenance { until_ms: 1 };

@@ -3,6 +3,7 @@
 use minfs_proto::v1::BlockChecksums;
 use minfs_state::domain::command::Outcome;
 use minfs_state::domain::formats::WITH_BLOCK_CHECKSUMS;
+use minfs_state::storage::testing::plan_of;
 
 use super::*;
 use crate::testing::{allocate, finalize};
@@ -21,12 +22,7 @@ async fn leader_with_block(holders: &[u32]) -> Harness {
         }
         .into(),
     );
-    let plan = AllocationPlan {
-        block_size: BLOCK,
-        replication: 3,
-        servers: [1, 2, 3].map(ServerId).into(),
-        scheme: None,
-    };
+    let plan = plan_of(BLOCK, 3, &[1, 2, 3]);
     let Outcome::Allocated { inode, .. } = apply(allocate("/f", 10, Some(plan))) else {
         panic!("nothing is allocated")
     };

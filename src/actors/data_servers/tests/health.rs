@@ -68,7 +68,7 @@ async fn servers_that_are_silent_or_full_get_no_blocks() {
 #[actix::test]
 async fn successive_allocations_start_at_successive_servers() {
     let harness = Harness::new().with_three();
-    harness.state.apply(registration_of(4)).unwrap();
+    harness.state.apply(register_data_server(4)).unwrap();
     harness.becomes(1, Role::Leader).await;
     let mut placed = Vec::new();
     for _ in 0..4 {
@@ -110,7 +110,7 @@ async fn silence_makes_a_server_unhealthy_then_down_and_a_heartbeat_healthy_agai
     assert_eq!(harness.proposed().await, [], "the status is right");
 
     harness.receive(heartbeat(2, vec![])).await.unwrap();
-    assert_eq!(harness.proposed().await, [registration_of(2)]);
+    assert_eq!(harness.proposed().await, [register_data_server(2)]);
     harness.receive(heartbeat(2, vec![])).await.unwrap();
     harness.check_health(after + TIMEOUT - MS).await;
     assert_eq!(harness.proposed().await, []);
@@ -134,7 +134,7 @@ async fn silence_makes_a_server_unhealthy_then_down_and_a_heartbeat_healthy_agai
 #[actix::test]
 async fn every_heartbeat_restarts_the_timeout() {
     let mut harness = Harness::new();
-    harness.state.apply(registration_of(1)).unwrap();
+    harness.state.apply(register_data_server(1)).unwrap();
     harness.becomes(1, Role::Leader).await;
     harness.receive(heartbeat(1, vec![])).await.unwrap();
     let between = Instant::now();
@@ -177,7 +177,7 @@ async fn followers_change_no_status() {
 #[actix::test]
 async fn one_change_of_status_is_under_way_and_a_heartbeat_reverts_it() {
     let (mut harness, gate) = Harness::gated();
-    harness.state.apply(registration_of(1)).unwrap();
+    harness.state.apply(register_data_server(1)).unwrap();
     harness.becomes(1, Role::Leader).await;
     let late = Instant::now() + TIMEOUT;
     harness.check_health(late).await;
@@ -185,7 +185,7 @@ async fn one_change_of_status_is_under_way_and_a_heartbeat_reverts_it() {
     assert_eq!(harness.proposed().await, [set_status(1, ServerStatus::Unhealthy)]);
     // The state still says healthy. The change to unhealthy is applied before this registration.
     let answer = actix::spawn(harness.actor.send(heartbeat(1, vec![])));
-    assert_eq!(harness.raft.next().await.op, registration_of(1));
+    assert_eq!(harness.raft.next().await.op, register_data_server(1));
     gate.add_permits(2);
     assert_eq!(answer.await.unwrap().unwrap(), Ok(vec![]));
     assert_eq!(harness.state.servers()[0].status, ServerStatus::Healthy);

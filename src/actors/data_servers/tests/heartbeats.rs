@@ -27,7 +27,7 @@ async fn a_new_dataserver_is_registered_once_and_reported() {
     harness.becomes(1, Role::Leader).await;
     assert_eq!(harness.receive(heartbeat(1, vec![9, 7, 8])).await, Ok(vec![]));
     let proposal = harness.raft.next().await;
-    assert_eq!(proposal.op, registration_of(1));
+    assert_eq!(proposal.op, register_data_server(1));
     assert!(
         proposal.forwarded,
         "a proposal of a former leader is not forwarded"
@@ -41,26 +41,11 @@ async fn a_new_dataserver_is_registered_once_and_reported() {
     assert!((before..=unix_ms()).contains(&reported_ms), "{reported_ms}");
     let expected = DataServerReport {
         takes_shards: false,
-        server: ServerId(1),
-        id: "ds-1".to_owned(),
         addr: "host-1:8001".to_owned(),
-        status: ServerStatus::Healthy,
         reported_ms: Some(reported_ms),
-        corrupt: [].into(),
-        is_listing: false,
-        takes_blocks: true,
         blocks: [7, 8, 9].into(),
-        free_space: 1 << 40,
         total_capacity: 1 << 41,
-        alive: true,
-        has_left: false,
-        own_from: ALL_OWN,
-        foreign_blocks: 0,
-        disk_failure: None,
-        encryption: None,
-        blank: false,
-        zone: String::new(),
-        mode: ServerMode::Normal,
+        ..crate::testing::report(1)
     };
     assert_eq!(reports, [expected]);
 }
@@ -69,11 +54,7 @@ async fn a_new_dataserver_is_registered_once_and_reported() {
 async fn a_server_with_a_new_address_or_status_is_registered_again() {
     let mut harness = Harness::new().with_three();
     harness.becomes(1, Role::Leader).await;
-    let left = DataServerLeft {
-        id: "ds-1".to_owned(),
-        addr: None,
-        connection: None,
-    };
+    let left = departure("ds-1", None);
     harness.actor.send(left).await.unwrap();
     let moved = HeartbeatReceived {
         addr: "elsewhere:9000".to_owned(),
@@ -85,7 +66,7 @@ async fn a_server_with_a_new_address_or_status_is_registered_again() {
     for lost in [ServerStatus::Unhealthy, ServerStatus::Down] {
         harness.state.apply(set_status(2, lost)).unwrap();
         assert_eq!(harness.receive(heartbeat(2, vec![])).await, Ok(vec![]));
-        assert_eq!(harness.proposed().await, [registration_of(2)]);
+        assert_eq!(harness.proposed().await, [register_data_server(2)]);
         assert_eq!(harness.state.servers()[1].status, ServerStatus::Healthy);
     }
 }
@@ -96,11 +77,11 @@ async fn two_heartbeats_share_one_registration_and_others_do_not_wait() {
     harness.becomes(1, Role::Leader).await;
     let first = actix::spawn(harness.actor.send(heartbeat(1, vec![1])));
     let second = actix::spawn(harness.actor.send(heartbeat(1, vec![1, 2])));
-    assert_eq!(harness.raft.next().await.op, registration_of(1));
+    assert_eq!(harness.raft.next().await.op, register_data_server(1));
     // The mailbox is free meanwhile: other messages are answered.
     assert_eq!(harness.reports().await, []);
     let other = actix::spawn(harness.actor.send(heartbeat(2, vec![])));
-    assert_eq!(harness.raft.next().await.op, registration_of(2));
+    assert_eq!(harness.raft.next().await.op, register_data_server(2));
     let elsewhere = HeartbeatReceived {
         addr: "elsewhere:9000".to_owned(),
         ..heartbeat(1, vec![])
@@ -142,7 +123,7 @@ async fn without_a_raft_node_registering_is_unavailable() {
         let gone = HeartbeatError::Unavailable("the raft node has stopped".to_owned());
         assert_eq!(harness.receive(heartbeat(1, vec![])).await, Err(gone));
     }
-    harness.state.apply(registration_of(1)).unwrap();
+    harness.state.apply(register_data_server(1)).unwrap();
     assert_eq!(
         harness.receive(heartbeat(1, vec![])).await,
         Ok(vec![]),

@@ -2,17 +2,6 @@
 
 use super::*;
 
-/// A leader with heartbeats of four DataServers, each over its own connection.
-async fn leader_of_four() -> Harness {
-    let harness = Harness::new().with_three();
-    harness.state.apply(registration_of(4)).unwrap();
-    harness.becomes(1, Role::Leader).await;
-    for n in 1..=4 {
-        harness.receive(heartbeat(n, vec![])).await.unwrap();
-    }
-    harness
-}
-
 impl Harness {
     /// Plans four allocations, and returns all DataServers that they use.
     async fn targets(&self) -> Vec<u32> {
@@ -26,14 +15,7 @@ impl Harness {
 
     async fn left(&self, n: u32, connection: Option<u64>) {
         let id = format!("ds-{n}");
-        self.actor
-            .send(DataServerLeft {
-                id,
-                addr: None,
-                connection,
-            })
-            .await
-            .unwrap();
+        self.actor.send(departure(&id, connection)).await.unwrap();
     }
 
     async fn withdrawn(&self, n: u32) {
@@ -44,7 +26,7 @@ impl Harness {
 
 #[actix::test]
 async fn a_server_that_left_gets_no_blocks_until_its_next_heartbeat() {
-    let harness = leader_of_four().await;
+    let harness = leader_of(4).await;
     for way in 0..3 {
         assert_eq!(harness.targets().await, [1, 2, 3, 4]);
         match way {
@@ -60,7 +42,7 @@ async fn a_server_that_left_gets_no_blocks_until_its_next_heartbeat() {
 
 #[actix::test]
 async fn the_end_of_an_older_connection_is_ignored() {
-    let harness = leader_of_four().await;
+    let harness = leader_of(4).await;
     let over_another = HeartbeatReceived {
         connection: 77,
         ..heartbeat(2, vec![])
@@ -74,7 +56,7 @@ async fn the_end_of_an_older_connection_is_ignored() {
 
 #[actix::test]
 async fn if_too_few_others_are_left_the_servers_that_left_still_get_blocks() {
-    let harness = leader_of_four().await;
+    let harness = leader_of(4).await;
     for n in 1..=4 {
         harness.withdrawn(n).await;
     }
@@ -93,7 +75,7 @@ async fn if_too_few_others_are_left_the_servers_that_left_still_get_blocks() {
 #[actix::test]
 async fn a_new_leader_knows_which_servers_were_withdrawn_before() {
     let harness = Harness::new().with_three();
-    harness.state.apply(registration_of(4)).unwrap();
+    harness.state.apply(register_data_server(4)).unwrap();
     harness.becomes(1, Role::Follower).await;
     harness.withdrawn(1).await;
     harness.withdrawn(2).await;
@@ -108,7 +90,7 @@ async fn a_new_leader_knows_which_servers_were_withdrawn_before() {
 
 #[actix::test]
 async fn a_server_that_a_new_leader_does_not_hear_gets_no_blocks_when_others_have_sent_two_heartbeats() {
-    let harness = leader_of_four().await;
+    let harness = leader_of(4).await;
     harness.becomes(2, Role::Leader).await;
     for n in [1, 2, 4] {
         harness.receive(heartbeat(n, vec![])).await.unwrap();

@@ -8,11 +8,11 @@ use std::rc::Rc;
 use actix::Addr;
 use minfs_proto::ids::BlockId;
 use minfs_state::domain::command::{AllocationPlan, Op, Refusal, RefusalKind, UpkeepOp};
-use minfs_state::domain::state::{ALL_OWN, BlockRun, ServerStatus};
+use minfs_state::domain::state::{BlockRun, ServerStatus};
 use tokio::sync::Semaphore;
 
 use super::super::raft_node::messages::{ProposeError, Role};
-use super::super::testing::{Probe, TestState, role, wait_until};
+use super::super::testing::{Probe, TestState, register_data_server, role, wait_until};
 use super::allocation::AllocationPlanner;
 use super::heartbeats::HeartbeatAnswer;
 use super::messages::*;
@@ -97,7 +97,7 @@ impl Harness {
     /// Three healthy DataServers are in the replicated state: `ds-1` at `host-1:8001` and so on.
     fn with_three(self) -> Self {
         for n in 1..=3 {
-            self.state.apply(registration_of(n)).unwrap();
+            self.state.apply(register_data_server(n)).unwrap();
         }
         self
     }
@@ -146,15 +146,6 @@ impl Harness {
     }
 }
 
-fn registration_of(n: u32) -> Op {
-    let HeartbeatReceived { id, addr, .. } = heartbeat(n, vec![]);
-    Op::Upkeep(UpkeepOp::RegisterDataServer {
-        id,
-        addr,
-        own_from: ALL_OWN,
-    })
-}
-
 fn heartbeat(n: u32, blocks: Vec<u64>) -> HeartbeatReceived {
     HeartbeatReceived {
         served: None,
@@ -184,4 +175,25 @@ fn set_status(n: u32, status: ServerStatus) -> Op {
         server: ServerId(n),
         status,
     })
+}
+
+fn departure(id: &str, connection: Option<u64>) -> DataServerLeft {
+    DataServerLeft {
+        id: id.to_owned(),
+        addr: None,
+        connection,
+    }
+}
+
+/// A leader that has received a heartbeat from each of its `count` DataServers, each over its own connection.
+async fn leader_of(count: u32) -> Harness {
+    let harness = Harness::new();
+    for n in 1..=count {
+        harness.state.apply(register_data_server(n)).unwrap();
+    }
+    harness.becomes(1, Role::Leader).await;
+    for n in 1..=count {
+        harness.receive(heartbeat(n, vec![])).await.unwrap();
+    }
+    harness
 }

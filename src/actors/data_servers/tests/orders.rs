@@ -309,15 +309,7 @@ async fn a_copy_that_cannot_arrive_is_ordered_again_at_once() {
                 ..heartbeat(n, blocks.clone())
             };
             match way {
-                "it stops" => harness
-                    .actor
-                    .send(DataServerLeft {
-                        id,
-                        addr: None,
-                        connection,
-                    })
-                    .await
-                    .unwrap(),
+                "it stops" => harness.actor.send(departure(&id, connection)).await.unwrap(),
                 "it restarts" => drop(harness.receive(restarted).await.unwrap()),
                 _ => drop(harness.orders_for(1, &[8]).await),
             }

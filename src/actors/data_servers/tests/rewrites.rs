@@ -2,6 +2,7 @@
 
 use minfs_state::domain::command::{AttributeChange, ClientOp, Condition, Outcome, Part};
 use minfs_state::domain::state::{Checksums, Stamp};
+use minfs_state::storage::testing::plan_of;
 
 use super::super::super::testing::{allocate, delete, finalize, mkdir, target};
 use super::*;
@@ -40,12 +41,7 @@ impl Harness {
 async fn each_data_server_writes_one_file_anew_at_a_time() {
     let harness = Harness::new().with_three();
     harness.becomes(1, Role::Leader).await;
-    let plan = AllocationPlan {
-        block_size: 4,
-        replication: 1,
-        servers: vec![ServerId(1)],
-        scheme: None,
-    };
+    let plan = plan_of(4, 1, &[1]);
     let allocated = harness.state.apply(allocate("/f", 3, Some(plan)));
     let Ok(Outcome::Allocated { inode, .. }) = allocated else {
         panic!("{allocated:?}")

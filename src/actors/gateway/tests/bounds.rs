@@ -12,13 +12,7 @@ fn closed() -> Arc<Semaphore> {
 
 /// A leader that answers every request within a second.
 async fn with_timeout_of_a_second() -> Rig {
-    let rig = Rig::start("meta-1", |settings| {
-        settings.request_timeout = Duration::from_secs(1)
-    })
-    .await;
-    let myself = leader("meta-1", &rig.addr.to_string());
-    rig.tell(news(1, Role::Leader, Some(myself))).await;
-    rig
+    Rig::leading_with(|settings| settings.request_timeout = Duration::from_secs(1)).await
 }
 
 #[actix::test]
@@ -101,9 +95,7 @@ async fn a_request_is_answered_in_time_when_the_leader_does_not_answer() {
 
 #[actix::test]
 async fn requests_beyond_the_limit_are_refused_but_get_leader_is_answered() {
-    let rig = Rig::start("meta-1", |settings| settings.max_in_flight = 2).await;
-    let myself = leader("meta-1", &rig.addr.to_string());
-    rig.tell(news(1, Role::Leader, Some(myself))).await;
+    let rig = Rig::leading_with(|settings| settings.max_in_flight = 2).await;
     let gate = closed();
     let held = gate.clone();
     rig.with(move |neighbour, _| neighbour.on_read = Script::Hold(held))
@@ -140,12 +132,7 @@ async fn requests_beyond_the_limit_are_refused_but_get_leader_is_answered() {
 
 #[actix::test]
 async fn connections_beyond_the_limit_serve_only_urgent_requests() {
-    let rig = Rig::start("meta-1", |settings| {
-        settings.connections = Capacity { served: 1, excess: 1 }
-    })
-    .await;
-    let myself = leader("meta-1", &rig.addr.to_string());
-    rig.tell(news(1, Role::Leader, Some(myself))).await;
+    let rig = Rig::leading_with(|settings| settings.connections = Capacity { served: 1, excess: 1 }).await;
     rig.stat("/").await.unwrap();
     let endpoint = Endpoint::from_shared(format!("http://{}", rig.addr)).unwrap();
     let channel = endpoint.connect().await.unwrap();

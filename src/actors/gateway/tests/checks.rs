@@ -6,7 +6,7 @@ use minfs_proto::admin::{
     BlockProblem, CheckFilesRequest, CheckFilesResponse, CheckStopRequest, FileCounts, FileProblem, FileState,
 };
 use minfs_proto::ids::{BlockId, InodeId};
-use minfs_state::domain::command::AllocationPlan;
+use minfs_state::storage::testing::plan_of;
 
 use super::*;
 use crate::testing::{allocate, finalize, mkdir};
@@ -40,19 +40,13 @@ impl Rig {
 
 /// A file of one block, in one go.
 fn written(file: &str, inode: u64) -> [Op; 2] {
-    let plan = AllocationPlan {
-        block_size: BLOCK,
-        replication: 3,
-        servers: (1..=3).map(ServerId).collect(),
-        scheme: None,
-    };
+    let plan = plan_of(BLOCK, 3, &[1, 2, 3]);
     [allocate(file, 4, Some(plan)), finalize(file, InodeId(inode), 4)]
 }
 
 #[actix::test]
 async fn every_state_of_a_file_is_reported() {
-    let rig = Rig::leading().await;
-    rig.data_servers(4).await;
+    let rig = Rig::with_data_servers(4).await;
     rig.mkdir("/d").await;
     for name in [
         "/d/corrupt",
@@ -172,8 +166,7 @@ async fn every_state_of_a_file_is_reported() {
 
 #[actix::test]
 async fn all_bad_blocks_are_counted_and_the_first_ones_described() {
-    let rig = Rig::leading().await;
-    rig.data_servers(3).await;
+    let rig = Rig::with_data_servers(3).await;
     rig.write("/f", 80).await;
     rig.with(|neighbour, _| {
         neighbour.reports = vec![report(1, &[1, 2, 7]), report(2, &[1, 7]), report(3, &[1, 7])];
@@ -199,8 +192,7 @@ async fn all_bad_blocks_are_counted_and_the_first_ones_described() {
 
 #[actix::test]
 async fn every_file_is_in_exactly_one_page() {
-    let rig = Rig::leading().await;
-    rig.data_servers(3).await;
+    let rig = Rig::with_data_servers(3).await;
     let files: BTreeSet<String> = (0..6_000)
         .map(|n: u32| {
             let deep = "/deep".repeat(n as usize % 40);
@@ -302,8 +294,7 @@ async fn only_the_leader_checks_files() {
 
 #[actix::test]
 async fn a_new_leader_does_not_check_files_before_it_has_all_reports() {
-    let rig = Rig::leading().await;
-    rig.data_servers(3).await;
+    let rig = Rig::with_data_servers(3).await;
     rig.write("/f", 4).await;
     rig.with(|neighbour, _| neighbour.complete = false).await;
     let status = rig.check("/", "", 10).await.unwrap_err();
@@ -317,8 +308,7 @@ async fn a_new_leader_does_not_check_files_before_it_has_all_reports() {
 
 #[actix::test]
 async fn a_new_file_is_not_missing_before_its_data_servers_have_reported() {
-    let rig = Rig::leading().await;
-    rig.data_servers(3).await;
+    let rig = Rig::with_data_servers(3).await;
     rig.write("/f", 4).await;
     let reported = |reported_ms, blocks: &'static [u64]| {
         let before = move |n| DataServerReport {
@@ -343,8 +333,7 @@ async fn a_new_file_is_not_missing_before_its_data_servers_have_reported() {
 
 #[actix::test]
 async fn a_stop_waits_for_open_writes_that_have_no_other_data_server() {
-    let rig = Rig::leading().await;
-    rig.data_servers(6).await;
+    let rig = Rig::with_data_servers(6).await;
     rig.blocks("/open", 4).await.unwrap(); // on ds-1,2,3
     let reports = Vec::from_iter((1..=6).map(|n| report(n, if n <= 3 { &[1] } else { &[] })));
     rig.with(move |neighbour, _| neighbour.reports = reports).await;

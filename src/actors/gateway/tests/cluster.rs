@@ -201,8 +201,7 @@ async fn the_answer_to_a_heartbeat_has_the_cluster_id() {
 
 #[actix::test]
 async fn a_registry_that_has_lost_leadership_gives_no_reports() {
-    let rig = Rig::leading().await;
-    rig.data_servers(3).await;
+    let rig = Rig::with_data_servers(3).await;
     rig.write("/f", 4).await;
     rig.with(|neighbour, _| neighbour.generation = 0).await;
     let expected = (

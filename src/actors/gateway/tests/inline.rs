@@ -55,8 +55,7 @@ fn small(path: &str, content: &'static [u8]) -> Put {
 
 #[actix::test]
 async fn the_content_comes_with_the_location_until_it_is_dropped() {
-    let rig = Rig::leading().await;
-    rig.data_servers(3).await;
+    let rig = Rig::with_data_servers(3).await;
     rig.put(small("/f", b"abc")).await.unwrap();
     for delivered in [false, true] {
         let located = rig.locate_file("/f", true).await.unwrap();
@@ -76,8 +75,7 @@ async fn the_content_comes_with_the_location_until_it_is_dropped() {
 
 #[actix::test]
 async fn who_reads_from_data_servers_waits_until_they_have_the_content() {
-    let rig = Rig::leading().await;
-    rig.data_servers(3).await;
+    let rig = Rig::with_data_servers(3).await;
     rig.put(small("/f", b"abc")).await.unwrap();
     let each = LocateEachRequest {
         files: vec![LocateRequest {
@@ -117,8 +115,7 @@ async fn who_reads_from_data_servers_waits_until_they_have_the_content() {
 
 #[actix::test]
 async fn content_that_is_damaged_or_too_long_is_refused() {
-    let rig = Rig::leading().await;
-    rig.data_servers(3).await;
+    let rig = Rig::with_data_servers(3).await;
     let damaged = Put {
         content: b"abd".as_slice().into(),
         ..small("/f", b"abc")

@@ -133,8 +133,7 @@ async fn a_file_cannot_be_listed() {
 
 #[actix::test]
 async fn a_list_is_in_byte_order_and_without_replicas() {
-    let rig = Rig::leading().await;
-    rig.data_servers(3).await;
+    let rig = Rig::with_data_servers(3).await;
     rig.mkdir("/d").await;
     for name in ["b", "ä", "B", "a b", "a", "a-"] {
         rig.write(&format!("/d/{name}"), 5).await;
@@ -168,8 +167,7 @@ async fn a_full_directory_and_the_root_are_not_deleted() {
 
 #[actix::test]
 async fn get_block_locations_refuses_directories_and_wrong_sizes() {
-    let rig = Rig::leading().await;
-    rig.data_servers(3).await;
+    let rig = Rig::with_data_servers(3).await;
     rig.mkdir("/d").await;
     for size in [0, 5] {
         assert_eq!(
@@ -204,8 +202,7 @@ async fn get_block_locations_refuses_directories_and_wrong_sizes() {
 
 #[actix::test]
 async fn an_allocation_with_too_few_data_servers_changes_nothing() {
-    let rig = Rig::leading().await;
-    rig.data_servers(1).await;
+    let rig = Rig::with_data_servers(1).await;
     let words = (
         Code::FailedPrecondition,
         "need 2 healthy DataServers, have 1".to_owned(),
@@ -216,8 +213,7 @@ async fn an_allocation_with_too_few_data_servers_changes_nothing() {
 
 #[actix::test]
 async fn finalize_refuses_what_was_not_allocated() {
-    let rig = Rig::leading().await;
-    rig.data_servers(3).await;
+    let rig = Rig::with_data_servers(3).await;
     let inode = rig.blocks("/f", 5).await.unwrap().inode;
     for (inode, size) in [(0, 5), (inode, -1)] {
         let (code, message) = refused(rig.finalize("/f", inode, size).await);

@@ -12,16 +12,16 @@ use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
 use minfs_proto::dfs::*;
 use minfs_proto::ids::ServerId;
 use minfs_proto::metadata;
-use minfs_proto::raft as pb;
 use minfs_raft::types::Node;
 use minfs_state::domain::blocks::failure_domains::FailureDomains;
 use minfs_state::domain::blocks::placement::{self, Replicas};
 use minfs_state::domain::command::{Applied, ClientOp, Command, Op, Refusal, UpkeepOp};
 use minfs_state::domain::state::ServerStatus;
 use minfs_state::domain::tables::ReadTables;
-use minfs_state::encoding::{digest, encode_batch};
+use minfs_state::encoding::digest;
 use minfs_state::space::SpaceStatus;
-use minfs_state::storage::{LogRecord, RecordContent, StateReader, Storage, StorageOptions};
+use minfs_state::storage::testing::{command_at, log_record, register_server, storage_options};
+use minfs_state::storage::{StateReader, Storage};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tonic::transport::{Channel, Endpoint};
@@ -118,11 +118,7 @@ impl Actor for Neighbour {
 impl Neighbour {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let options = StorageOptions {
-            dir: dir.path().to_owned(),
-            map_size: 64 << 20,
-            verify: true,
-        };
+        let options = storage_options(dir.path(), 64 << 20);
         Neighbour {
             storage: Storage::open(&options).unwrap(),
             applied: 0,
@@ -156,27 +152,13 @@ impl Neighbour {
 
     fn apply(&mut self, commands: Vec<Command>) -> Vec<Applied> {
         self.applied += 1;
-        let record = LogRecord {
-            log_id: pb::LogId {
-                leader: Some(pb::LeaderId { term: 1, node: 1 }),
-                index: self.applied,
-            },
-            content: RecordContent::Batch(encode_batch(&commands)),
-        };
+        let record = log_record(self.applied, &commands);
         self.storage.apply(&[record]).unwrap().remove(0)
     }
 
     fn apply_ops(&mut self, ops: Vec<Op>) -> Vec<Applied> {
         let time_ms = 1000 + self.applied as i64;
-        let command = |op| Command {
-            max_file_size: None,
-            tenure: None,
-            time_ms,
-            request_id: None,
-            digest: 0,
-            caller: Default::default(),
-            op,
-        };
+        let command = |op| command_at(time_ms, op);
         self.apply(ops.into_iter().map(command).collect())
     }
 
@@ -199,13 +181,10 @@ impl Neighbour {
             *plan = Some(planned.ok_or_else(too_few)?);
         }
         let command = Command {
-            max_file_size: None,
-            tenure: None,
-            time_ms: 1000 + self.applied as i64,
             digest: digest(&proposal.op),
             request_id: proposal.request_id,
             caller: proposal.caller,
-            op: proposal.op,
+            ..command_at(1000 + self.applied as i64, proposal.op)
         };
         Ok(self.apply(vec![command]).remove(0))
     }
@@ -558,9 +537,20 @@ fn neighbours(
 impl Rig {
     /// Starts `meta-1` as the leader. Its two configured peers do not exist.
     async fn leading() -> Rig {
-        let rig = Rig::start("meta-1", |_| {}).await;
+        Rig::leading_with(|_| {}).await
+    }
+
+    async fn leading_with(change: impl FnOnce(&mut GatewaySettings)) -> Rig {
+        let rig = Rig::start("meta-1", change).await;
         let myself = leader("meta-1", &rig.addr.to_string());
         rig.tell(news(1, Role::Leader, Some(myself))).await;
+        rig
+    }
+
+    /// Starts the leader, and registers `count` DataServers.
+    async fn with_data_servers(count: u32) -> Rig {
+        let rig = Rig::leading().await;
+        rig.data_servers(count).await;
         rig
     }
 
@@ -741,40 +731,19 @@ impl Rig {
 }
 
 fn registrations(numbers: impl Iterator<Item = u32>) -> Vec<Op> {
-    let registration = |n| {
-        Op::Upkeep(UpkeepOp::RegisterDataServer {
-            id: format!("ds-{n}"),
-            addr: format!("ds-{n}:8000"),
-            own_from: minfs_state::domain::state::ALL_OWN,
-        })
-    };
+    let registration = |n| register_server(&format!("ds-{n}"), &format!("ds-{n}:8000"));
     numbers.map(registration).collect()
 }
 
 /// Returns a block report whose time is later than all writes of the test.
 fn report(server: u32, blocks: &[u64]) -> DataServerReport {
     DataServerReport {
-        takes_shards: true,
-        server: ServerId(server),
-        id: format!("ds-{server}"),
         addr: format!("ds-{server}:8000"),
-        status: ServerStatus::Healthy,
         reported_ms: Some(i64::MAX),
         blocks: blocks.into(),
-        corrupt: [].into(),
-        is_listing: false,
-        takes_blocks: true,
         free_space: 1 << 20,
         total_capacity: 3 << 20,
-        alive: true,
-        has_left: false,
-        own_from: minfs_state::domain::state::ALL_OWN,
-        foreign_blocks: 0,
-        disk_failure: None,
-        encryption: None,
-        blank: false,
-        zone: String::new(),
-        mode: minfs_state::domain::state::ServerMode::Normal,
+        ..crate::testing::report(server)
     }
 }
 

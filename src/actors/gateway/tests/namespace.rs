@@ -8,7 +8,7 @@ use tonic::Request;
 use super::*;
 use crate::testing;
 
-fn with_id<T>(message: T, id: &'static str) -> Request<T> {
+pub(super) fn with_id<T>(message: T, id: &'static str) -> Request<T> {
     let mut request = Request::new(message);
     request
         .metadata_mut()
@@ -89,8 +89,7 @@ async fn a_read_waits_for_its_permit() {
 
 #[actix::test]
 async fn a_file_is_written_read_and_overwritten() {
-    let rig = Rig::leading().await;
-    rig.data_servers(4).await;
+    let rig = Rig::with_data_servers(4).await;
     rig.mkdir("/d").await;
     rig.create("/d/f", 2).await.unwrap();
     let empty = rig.stat("/d/f").await.unwrap();
@@ -146,8 +145,7 @@ async fn a_file_is_written_read_and_overwritten() {
 
 #[actix::test]
 async fn a_replica_on_a_healthy_data_server_comes_first() {
-    let rig = Rig::leading().await;
-    rig.data_servers(3).await;
+    let rig = Rig::with_data_servers(3).await;
     rig.write("/f", 4).await;
     for (down, expected) in [
         (1, ["ds-2:8000", "ds-3:8000", "ds-1:8000"]),
@@ -171,8 +169,7 @@ async fn a_replica_on_a_healthy_data_server_comes_first() {
 
 #[actix::test]
 async fn a_moved_replica_has_its_new_address() {
-    let rig = Rig::leading().await;
-    rig.data_servers(4).await;
+    let rig = Rig::with_data_servers(4).await;
     rig.write("/f", 4).await;
     rig.with(|neighbour, _| {
         let op = Op::Upkeep(UpkeepOp::MoveReplica {
@@ -218,8 +215,7 @@ async fn a_follower_waits_for_the_addresses_of_new_data_servers() {
 
 #[actix::test]
 async fn a_repeated_allocation_gets_its_blocks_without_data_servers() {
-    let rig = Rig::leading().await;
-    rig.data_servers(3).await;
+    let rig = Rig::with_data_servers(3).await;
     let ask = || {
         let request = GetBlockLocationsRequest {
             path: "/f".into(),
@@ -242,8 +238,7 @@ async fn a_repeated_allocation_gets_its_blocks_without_data_servers() {
 
 #[actix::test]
 async fn a_large_read_is_complete() {
-    let rig = Rig::leading().await;
-    rig.data_servers(3).await;
+    let rig = Rig::with_data_servers(3).await;
     rig.with(|neighbour, _| {
         let create = |name: u32| testing::create(&format!("/{name:05}"));
         neighbour.apply_ops((0..5000).map(create).collect());

@@ -4,8 +4,7 @@ use super::*;
 use crate::testing::create;
 
 async fn rig() -> Rig {
-    let rig = Rig::leading().await;
-    rig.data_servers(4).await;
+    let rig = Rig::with_data_servers(4).await;
     rig.mkdir("/d").await;
     rig.mkdir("/d/e").await;
     rig.write("/d/e/two", 8).await; // blocks 1, 2 on ds-1,2,3 and ds-2,3,4
@@ -157,8 +156,7 @@ async fn the_response_describes_as_many_files_as_old_clients_accept() {
 
 #[actix::test]
 async fn blocks_that_are_not_finalized_are_left_out() {
-    let rig = Rig::leading().await;
-    rig.data_servers(4).await;
+    let rig = Rig::with_data_servers(4).await;
     let blocks = rig.blocks("/new", 8).await.unwrap();
     let first = blocks.block_locations[0].block_id;
     reported(&rig, vec![report(1, &[first])]).await;

@@ -53,9 +53,7 @@ impl Secured {
             secrets: Secrets::open(dir.path()).unwrap().map(Arc::new),
             record: Recorder::open(Some(&dir.path().join("record")), 0).unwrap(),
         };
-        let rig = Rig::start("meta-1", |settings| settings.security = security).await;
-        let myself = leader("meta-1", &rig.addr.to_string());
-        rig.tell(news(1, Role::Leader, Some(myself))).await;
+        let rig = Rig::leading_with(|settings| settings.security = security).await;
         let mut ops = vec![Op::Upkeep(UpkeepOp::RaiseFormat { format: FORMAT })];
         for user in ["anna", "bert", "carl"] {
             let groups = Vec::new();

@@ -2,8 +2,9 @@
 
 use minfs_proto::ids::BlockId;
 use minfs_state::domain::command::Refusal;
-use tonic::Request;
+use minfs_state::storage::testing::allocation;
 
+use super::namespace::with_id;
 use super::*;
 use crate::testing::target;
 
@@ -23,14 +24,6 @@ fn ending(path: &str, staged: &GetBlockLocationsResponse, size: i64) -> Finalize
         md5: "5ca1ab1e".into(),
         staged_block: staged.block_locations[0].block_id,
     }
-}
-
-fn with_id<T>(message: T, id: &'static str) -> Request<T> {
-    let mut request = Request::new(message);
-    request
-        .metadata_mut()
-        .insert(metadata::REQUEST_ID, id.parse().unwrap());
-    request
 }
 
 impl Rig {
@@ -67,8 +60,7 @@ fn ids(blocks: &GetBlockLocationsResponse) -> Vec<u64> {
 
 #[actix::test]
 async fn a_staged_write_creates_its_file_when_it_is_finalized() {
-    let rig = Rig::leading().await;
-    rig.data_servers(3).await;
+    let rig = Rig::with_data_servers(3).await;
     rig.mkdir("/d").await;
     let staged = rig.stage("/d//f", 9).await.unwrap();
     assert_eq!(ids(&staged), [1, 2, 3]);
@@ -91,8 +83,7 @@ async fn a_staged_write_creates_its_file_when_it_is_finalized() {
 
 #[actix::test]
 async fn a_file_is_readable_until_a_staged_write_replaces_it() {
-    let rig = Rig::leading().await;
-    rig.data_servers(3).await;
+    let rig = Rig::with_data_servers(3).await;
     let old = rig.write("/f", 9).await;
     let staged = rig.stage("/f", 5).await.unwrap();
     assert_ne!(staged.inode, old.inode);
@@ -117,8 +108,7 @@ async fn a_file_is_readable_until_a_staged_write_replaces_it() {
 
 #[actix::test]
 async fn a_staged_allocation_of_the_same_size_gets_new_blocks() {
-    let rig = Rig::leading().await;
-    rig.data_servers(3).await;
+    let rig = Rig::with_data_servers(3).await;
     let old = rig.write("/f", 9).await;
     let first = rig.stage("/f", 9).await.unwrap();
     let second = rig.stage("/f", 9).await.unwrap();
@@ -136,8 +126,7 @@ async fn a_staged_allocation_of_the_same_size_gets_new_blocks() {
 
 #[actix::test]
 async fn a_staged_allocation_of_no_bytes_is_refused() {
-    let rig = Rig::leading().await;
-    rig.data_servers(3).await;
+    let rig = Rig::with_data_servers(3).await;
     rig.write("/f", 9).await;
     let before = rig.proposals().await;
     for (size, why) in [
@@ -156,8 +145,7 @@ async fn a_staged_allocation_of_no_bytes_is_refused() {
 
 #[actix::test]
 async fn a_staged_allocation_needs_a_valid_path() {
-    let rig = Rig::leading().await;
-    rig.data_servers(3).await;
+    let rig = Rig::with_data_servers(3).await;
     rig.mkdir("/d").await;
     rig.create("/f", 2).await.unwrap();
     for (path, code, message) in [
@@ -172,8 +160,7 @@ async fn a_staged_allocation_needs_a_valid_path() {
 
 #[actix::test]
 async fn finalize_refuses_what_does_not_match_the_staged_blocks() {
-    let rig = Rig::leading().await;
-    rig.data_servers(3).await;
+    let rig = Rig::with_data_servers(3).await;
     rig.mkdir("/d").await;
     let staged = rig.stage("/d/f", 5).await.unwrap();
     let plain = rig.blocks("/d/plain", 5).await.unwrap();
@@ -233,8 +220,7 @@ async fn finalize_refuses_what_does_not_match_the_staged_blocks() {
 
 #[actix::test]
 async fn a_repeated_staged_request_gets_the_first_answer() {
-    let rig = Rig::leading().await;
-    rig.data_servers(3).await;
+    let rig = Rig::with_data_servers(3).await;
     let mut client = rig.client.clone();
     let asked = client
         .get_block_locations(with_id(request("/f", 9), "req-1"))
@@ -288,8 +274,7 @@ async fn a_repeated_staged_request_gets_the_first_answer() {
 
 #[actix::test]
 async fn a_repeated_staged_allocation_needs_no_data_servers() {
-    let rig = Rig::leading().await;
-    rig.data_servers(3).await;
+    let rig = Rig::with_data_servers(3).await;
     let mut client = rig.client.clone();
     let asked = || with_id(request("/f", 3), "req-7");
     let first = client.get_block_locations(asked()).await.unwrap().into_inner();
@@ -304,21 +289,12 @@ async fn a_repeated_staged_allocation_needs_no_data_servers() {
 
 #[actix::test]
 async fn the_proposal_of_a_staged_write_is_marked() {
-    let rig = Rig::leading().await;
-    rig.data_servers(3).await;
+    let rig = Rig::with_data_servers(3).await;
     let staged = rig.stage("/f", 5).await.unwrap();
     rig.finish("/f", &staged, 5).await.unwrap();
     let proposals = rig.with(|neighbour, _| neighbour.proposals.clone()).await;
     let ops: Vec<_> = proposals.into_iter().map(|proposal| proposal.op).collect();
-    let allocate = Op::Client(ClientOp::Allocate {
-        before: 0,
-        target: target("/f"),
-        size: 5,
-        plan: None,
-        staged: true,
-        wishes: Default::default(),
-        block_checksums: Vec::new(),
-    });
+    let allocate = Op::Client(allocation(target("/f"), 5, None, true));
     let [first, Op::Client(ClientOp::Finalize { staged, .. })] = &ops[..] else {
         panic!("{ops:?}");
     };
@@ -327,8 +303,7 @@ async fn the_proposal_of_a_staged_write_is_marked() {
 
 #[actix::test]
 async fn an_abandoned_staged_write_cannot_be_finalized() {
-    let rig = Rig::leading().await;
-    rig.data_servers(3).await;
+    let rig = Rig::with_data_servers(3).await;
     let staged = rig.stage("/f", 5).await.unwrap();
     rig.with(|neighbour, _| {
         let abandon = Op::Upkeep(UpkeepOp::AbandonWrites {

@@ -29,8 +29,7 @@ fn ago(time: Duration) -> i64 {
 
 #[actix::test]
 async fn get_upkeep_returns_the_numbers_of_all_actors() {
-    let rig = Rig::leading().await;
-    rig.data_servers(2).await;
+    let rig = Rig::with_data_servers(2).await;
     rig.with(|neighbour, _| {
         let minute = Duration::from_secs(60);
         neighbour.complete = false;
@@ -204,12 +203,7 @@ async fn only_a_confirmed_leader_answers() {
 
 #[actix::test]
 async fn requests_are_answered_in_time_when_actors_do_not_answer() {
-    let rig = Rig::start("meta-1", |settings| {
-        settings.request_timeout = Duration::from_secs(1)
-    })
-    .await;
-    let myself = leader("meta-1", &rig.addr.to_string());
-    rig.tell(news(1, Role::Leader, Some(myself))).await;
+    let rig = Rig::leading_with(|settings| settings.request_timeout = Duration::from_secs(1)).await;
     rig.with(|neighbour, _| neighbour.on_read = Script::Hold(Arc::new(Semaphore::new(0))))
         .await;
     let both = async {

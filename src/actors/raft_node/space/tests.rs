@@ -25,13 +25,8 @@ const ME: NodeId = 1;
 /// entries up to 10 are committed.
 fn view(matched: &[u64]) -> RaftStatus {
     let member = |(at, matched): (usize, &u64)| MemberStatus {
-        name: format!("meta-{}", at + 1),
-        incarnation: at as NodeId + 1,
-        raft_addr: String::new(),
-        grpc_addr: String::new(),
-        voter: true,
-        leaving: false,
         matched: Some(*matched),
+        ..testing::member(at as NodeId + 1)
     };
     RaftStatus {
         incarnation: ME,

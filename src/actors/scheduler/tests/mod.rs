@@ -8,10 +8,11 @@ use std::rc::Rc;
 
 use actix::Addr;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
-use minfs_state::domain::command::{AllocationPlan, ClientOp, Op, Outcome, UpkeepOp};
+use minfs_state::domain::command::{ClientOp, Op, Outcome, UpkeepOp};
 use minfs_state::domain::state::{BlockRun, ServerStatus, Stamp};
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::space::SpaceStatus;
+use minfs_state::storage::testing::{plan_of, register_server};
 use tokio::sync::{Semaphore, watch};
 
 use super::super::data_servers::messages::{DataServerReport, DataServerReports};
@@ -149,11 +150,7 @@ impl Harness {
         harness.gate.add_permits(1 << 20);
         harness.becomes(1, Role::Leader).await;
         for server in 1..=servers {
-            let register = Op::Upkeep(UpkeepOp::RegisterDataServer {
-                id: format!("ds-{server}"),
-                addr: format!("host-{server}:8000"),
-                own_from: minfs_state::domain::state::ALL_OWN,
-            });
+            let register = register_server(&format!("ds-{server}"), &format!("host-{server}:8000"));
             harness.state.apply(register).unwrap();
             harness
                 .reported
@@ -210,12 +207,7 @@ impl Harness {
     }
 
     fn allocated(&self, path: &str, blocks: u64, servers: &[u32]) -> (InodeId, BlockRun) {
-        let plan = AllocationPlan {
-            block_size: 4,
-            replication: 2,
-            servers: servers.iter().copied().map(ServerId).collect(),
-            scheme: None,
-        };
+        let plan = plan_of(4, 2, servers);
         match self.state.apply(allocate(path, blocks * 4, Some(plan))).unwrap() {
             Outcome::Allocated { inode, blocks } => (inode, blocks),
             other => panic!("{other:?}"),

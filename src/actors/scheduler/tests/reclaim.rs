@@ -2,6 +2,7 @@
 
 use minfs_state::domain::history::expiry::is_due;
 use minfs_state::space::Measurement;
+use minfs_state::storage::testing::snapshot_of;
 
 use super::super::reclaim::RECLAIM_LIMIT;
 use super::*;
@@ -275,10 +276,7 @@ async fn the_snapshot_of_a_copy_outlasts_the_past_and_goes_when_nobody_renews_it
     let hold = |ms| minfs_backup::Hold::new(minfs_backup::name_at(ms), "a".to_owned()).to_string();
     for name in [hold(crate::unix_ms()), hold(1_000)] {
         let at = Stamp::PRESENT;
-        harness
-            .state
-            .apply(ClientOp::CreateSnapshot { name, at }.into())
-            .unwrap();
+        harness.state.apply(snapshot_of(&name, at)).unwrap();
     }
     for ms in [0, LONG.as_millis() as u64] {
         harness

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use minfs_state::domain::upkeep::slices::{SliceBounds, read_named, read_runs};
+use minfs_state::storage::testing::{plan_of, register_server};
 use proptest::prelude::*;
 
 use super::*;
@@ -39,11 +40,7 @@ fn step() -> impl Strategy<Value = Step> {
 fn build(steps: &[Step]) -> TestState {
     let state = TestState::empty();
     for server in 1..=3 {
-        let register = Op::Upkeep(UpkeepOp::RegisterDataServer {
-            id: format!("{server}"),
-            addr: format!("host:{server}"),
-            own_from: minfs_state::domain::state::ALL_OWN,
-        });
+        let register = register_server(&format!("{server}"), &format!("host:{server}"));
         state.apply(register).unwrap();
     }
     let path = |name: &u8| format!("/{name}");
@@ -55,12 +52,7 @@ fn build(steps: &[Step]) -> TestState {
                 blocks,
                 finalized,
             } => {
-                let plan = AllocationPlan {
-                    block_size: 4,
-                    replication: 1,
-                    servers: ids(&[1, 2]),
-                    scheme: None,
-                };
+                let plan = plan_of(4, 1, &[1, 2]);
                 let allocated = state.apply(allocate(&path(name), blocks * 4, Some(plan)));
                 match (&allocated, finalized) {
                     (Ok(Outcome::Allocated { inode, .. }), Some(finalized)) => {

@@ -50,7 +50,7 @@ fn recorded(storage: &Storage, blocks: std::ops::Range<u64>) -> Vec<Option<u32>>
             .map(|block| ChecksumReader::default().of(view, BlockId(block)))
             .collect()
     };
-    storage.reader().read(read).unwrap()
+    storage.read(read)
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn a_dispute_ends_with_a_seal_and_never_replaces_one() {
                 .map(|block| ChecksumReader::default().seal_of(view, *block))
                 .collect::<Result<Vec<_>, _>>()
         };
-        storage.reader().read(read).unwrap()
+        storage.read(read)
     };
     let dispute = || {
         UpkeepOp::DisputeBlocks {

@@ -42,13 +42,7 @@ fn received(snapshot: &SnapshotFile, dir: &Path) -> SnapshotFile {
 /// A storage with records in most tables, and with a membership.
 fn filled(dir: &Path) -> Storage {
     let mut storage = open(dir);
-    let register = |n: u32| {
-        Op::Upkeep(UpkeepOp::RegisterDataServer {
-            id: format!("ds-{n}"),
-            addr: format!("localhost:800{n}"),
-            own_from: crate::domain::state::ALL_OWN,
-        })
-    };
+    let register = |n: u32| register_server(&format!("ds-{n}"), &format!("localhost:800{n}"));
     let ops = vec![
         register(1),
         register(2),
@@ -58,11 +52,7 @@ fn filled(dir: &Path) -> Storage {
         allocate("/d/e/f", 10, 4, &[1, 2]),
         finalize("/d/e/f", 4, 5),
         allocate("/g", 4, 4, &[2, 1]),
-        Op::Upkeep(UpkeepOp::MoveReplica {
-            block: BlockId(1),
-            from: ServerId(1),
-            to: ServerId(3),
-        }),
+        move_replica(1, 1, 3),
         mkdir("/gone"),
         touch("/gone/x"),
         remove("/gone", true),

@@ -298,13 +298,8 @@ fn a_plan() -> impl Strategy<Value = Option<AllocationPlan>> {
     ];
     let block_size = prop_oneof![30 => 1u64..9, 1 => Just(0)];
     let replication = prop_oneof![30 => 1u32..4, 1 => Just(0)];
-    let plan =
-        (block_size, replication, servers).prop_map(|(block_size, replication, servers)| AllocationPlan {
-            block_size,
-            replication,
-            servers: servers.into_iter().map(ServerId).collect(),
-            scheme: None,
-        });
+    let plan = (block_size, replication, servers)
+        .prop_map(|(block_size, replication, servers)| plan_of(block_size, replication, &servers));
     prop_oneof![30 => plan.prop_map(Some), 1 => Just(None)]
 }
 

@@ -13,14 +13,11 @@ use crate::storage::tables::{HASHES_KEPT, HASHING_IS_OFF};
 pub fn kept_hashes(storage: &Storage) -> Hashes {
     let last = storage.progress().unwrap().applied.map_or(0, |last| last.index);
     let first = (last + 1).saturating_sub(HASHES_KEPT);
-    storage
-        .reader()
-        .read(|view| view.hashes(first, HASHES_KEPT))
-        .unwrap()
+    storage.read(|view| view.hashes(first, HASHES_KEPT))
 }
 
 fn hash_of(storage: &Storage) -> StateHash {
-    storage.reader().read(|view| view.state_hash()).unwrap().unwrap()
+    storage.read(|view| view.state_hash()).unwrap()
 }
 
 /// Nodes of different builds compare their hashes. So a change of the hash function needs a new `FORMAT`.
@@ -40,12 +37,7 @@ fn the_hash_function_does_not_change() {
     let sum = root.wrapping_add(directory).wrapping_add(counters);
     assert_eq!(fresh, StateHash(sum));
 
-    storage
-        .apply(&[LogRecord {
-            log_id: log_id(2),
-            content: RecordContent::Blank,
-        }])
-        .unwrap();
+    storage.apply(&[blank(2)]).unwrap();
     let applied = record(15, b"applied", b"\x0a\x04\x08\x03\x10\x07\x10\x02");
     assert_eq!(assert_hashed(&storage), StateHash(fresh.0.wrapping_add(applied)));
 }
@@ -53,8 +45,7 @@ fn the_hash_function_does_not_change() {
 /// Makes and undoes a change with every method that writes to the tables.
 #[test]
 fn every_change_of_a_table_changes_the_hash_and_undoing_it_restores_the_hash() {
-    let dir = tempfile::tempdir().unwrap();
-    let storage = with_servers(dir.path());
+    let (_dir, storage) = state_after([]);
     let before = assert_hash_matches_records(&storage);
     let kind = EntryKind::Directory;
     let file = Entry {
@@ -98,11 +89,7 @@ fn every_change_of_a_table_changes_the_hash_and_undoing_it_restores_the_hash() {
         digest: 0,
         applied: Ok(Outcome::Deleted),
     };
-    let server = storage
-        .reader()
-        .read(|view| view.server(ServerId(1)))
-        .unwrap()
-        .unwrap();
+    let server = storage.read(|view| view.server(ServerId(1))).unwrap();
     let counters = counters(&storage);
     let down = DataServer {
         status: ServerStatus::Down,
@@ -184,10 +171,6 @@ fn every_change_of_a_table_changes_the_hash_and_undoing_it_restores_the_hash() {
 fn hashes_of_old_entries_are_overwritten_and_then_missing() {
     let dir = tempfile::tempdir().unwrap();
     let mut storage = open(dir.path());
-    let blank = |index| LogRecord {
-        log_id: log_id(index),
-        content: RecordContent::Blank,
-    };
     storage.apply(&[blank(1)]).unwrap();
     let first = hash_of(&storage);
     storage.apply(&[blank(2), blank(3)]).unwrap();
@@ -196,21 +179,20 @@ fn hashes_of_old_entries_are_overwritten_and_then_missing() {
         [1, 2, 3]
     );
     assert_eq!(kept_hashes(&storage)[&1], first);
-    let asked = |from, limit| storage.reader().read(|view| view.hashes(from, limit)).unwrap();
+    let asked = |from, limit| storage.read(|view| view.hashes(from, limit));
     assert_eq!(asked(2, 1).len(), 1);
     assert_eq!(asked(4, 100).len(), 0, "not applied yet");
     assert_eq!(asked(u64::MAX, u64::MAX).len(), 0);
     // This entry uses the same slot as entry 2.
     storage.apply(&[blank(2 + HASHES_KEPT)]).unwrap();
-    let asked = |from, limit| storage.reader().read(|view| view.hashes(from, limit)).unwrap();
+    let asked = |from, limit| storage.read(|view| view.hashes(from, limit));
     assert_eq!(asked(1, 3).into_keys().collect::<Vec<_>>(), [1, 3]);
     assert_eq!(asked(2 + HASHES_KEPT, 1)[&(2 + HASHES_KEPT)], hash_of(&storage));
 }
 
 #[test]
 fn a_failed_batch_does_not_change_the_hash() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
+    let (_dir, mut storage) = state_after([]);
     let before = (assert_hashed(&storage), kept_hashes(&storage));
     let bad = LogRecord {
         log_id: log_id(6),
@@ -242,11 +224,7 @@ fn a_scan_reports_its_progress() {
 fn creates(count: usize, batch: usize, hashing: bool) -> Duration {
     HASHING_IS_OFF.set(!hashing);
     let dir = tempfile::tempdir().unwrap();
-    let mut storage = Storage::open(&StorageOptions {
-        map_size: 1 << 30,
-        ..options(dir.path())
-    })
-    .unwrap();
+    let mut storage = Storage::open(&storage_options(dir.path(), 1 << 30)).unwrap();
     let directories: Vec<_> = (0..100).map(|n| at(n, mkdir(&format!("/d{n}")))).collect();
     apply(&mut storage, &directories);
     let entries: Vec<_> = (0..count)
@@ -271,10 +249,7 @@ fn creates(count: usize, batch: usize, hashing: bool) -> Duration {
         let scan = begun.elapsed();
         storage.close().unwrap();
         let begun = Instant::now();
-        let large = StorageOptions {
-            map_size: 1 << 30,
-            ..options(dir.path())
-        };
+        let large = storage_options(dir.path(), 1 << 30);
         Storage::open(&large).unwrap();
         let opened = begun.elapsed();
         println!("  {count} files: a scan takes {scan:.0?}, to open and verify {opened:.0?}");

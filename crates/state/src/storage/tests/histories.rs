@@ -77,10 +77,7 @@ impl Player {
         for item in history {
             let index = player.records.len() as u64 + 1;
             match item {
-                Item::Blank => drop(player.apply(LogRecord {
-                    log_id: log_id(index),
-                    content: RecordContent::Blank,
-                })),
+                Item::Blank => drop(player.apply(blank(index))),
                 Item::Membership(voter) => drop(player.apply(membership(index, *voter))),
                 Item::Command(step) => player.step(step),
             }
@@ -116,24 +113,20 @@ impl Player {
         let limit = 1 + self.records.len() % 4;
         let moments = self.model.trees.iter().map(|(since, _)| *since);
         let moments: Vec<_> = moments.chain(self.model.exact_moments()).collect();
-        let read = self.storage.reader().read(|view| {
+        self.storage.read(|view| {
             assert_shows(view, &self.model, present, limit);
             assert_shows(view, &self.model, *step.look.get(&moments), limit);
             Ok(())
         });
-        read.unwrap();
     }
 
     /// Applies a command and checks its answers.
     fn command(&mut self, request_id: Option<RequestId>, caller: Caller, op: Op) {
         let command = Command {
-            max_file_size: None,
-            tenure: None,
-            time_ms: self.now,
             request_id,
             digest: encoding::digest(&op),
             caller,
-            op,
+            ..command_at(self.now, op)
         };
         let record = entry(self.records.len() as u64 + 1, std::slice::from_ref(&command));
         let before = self.tables.clone();
@@ -149,12 +142,7 @@ impl Player {
                 let place = |view: &StateView<'_>| {
                     tree::place_of(view, Demand::UNCHECKED, to, Stamp::PRESENT, LastLink::Keep)
                 };
-                self.storage
-                    .reader()
-                    .read(place)
-                    .unwrap()
-                    .ok()
-                    .and_then(|place| place.entry)
+                self.storage.read(place).ok().and_then(|place| place.entry)
             }
             _ => None,
         };
@@ -221,7 +209,7 @@ impl Player {
     }
 
     fn read_every_moment(&self) {
-        let read = self.storage.reader().read(|view| {
+        self.storage.read(|view| {
             let changes = self
                 .model
                 .trees
@@ -232,13 +220,12 @@ impl Player {
             }
             Ok(())
         });
-        read.unwrap();
     }
 
     fn reclaim_all(&mut self, horizon: Stamp) {
         let expires = |player: &Player| {
             let due = |view: &StateView<'_>| crate::domain::history::expiry::is_due(view, Stamp(0));
-            player.storage.reader().read(due).unwrap()
+            player.storage.read(due)
         };
         self.command(None, "anna".into(), reclaim(0, horizon));
         while expires(self) {

@@ -12,7 +12,7 @@ use crate::domain::command::{
 use crate::domain::formats::WITH_MOUNTS;
 use crate::domain::history::inode_names::link_count;
 use crate::domain::names::inodes::resolve;
-use crate::domain::state::{HIDDEN, Lock, Quota, Right, SessionId, Special, Time};
+use crate::domain::state::{HIDDEN, Lock, Right, SessionId, Special, Time};
 
 mod bookings;
 mod format_15;
@@ -99,7 +99,7 @@ impl Rig {
             let links = link_count(view, handle.inode)?.map_or(1, |(links, _)| links);
             Ok(found.map(|found| (found.entry, links)))
         };
-        self.storage.reader().read(read).unwrap().map_err(reason_of)
+        self.storage.read(read).map_err(reason_of)
     }
 
     /// Ends these sessions, and all forwards that are not pinned.
@@ -179,14 +179,7 @@ const EXCLUSIVE: Lock = Lock {
 };
 
 fn quota(raw: &str, bytes: u64) -> Op {
-    Op::Client(ClientOp::SetRules {
-        target: target(raw),
-        quota: Some(Quota {
-            bytes: Some(bytes),
-            files: None,
-        }),
-        keeps_versions: None,
-    })
+    set_quota(raw, Some(bytes), None)
 }
 
 fn user(name: &str, limits: Vec<Limit>) -> Subject {
@@ -420,8 +413,11 @@ fn times_come_from_the_step_and_a_rewrite_keeps_them_with_the_inode() {
     let mut rig = Rig::new();
     let session = rig.open_session();
     let time = Time { ms: rig.now, ns: 7 };
-    rig.step(session, create("/fifo", NewKind::Special(Special::Fifo)))
-        .unwrap();
+    rig.step(
+        session,
+        create_at(target("/fifo"), NewKind::Special(Special::Fifo)),
+    )
+    .unwrap();
     let fifo = find(&rig.storage, "/fifo").unwrap();
     assert_eq!(
         (fifo.mtime(), fifo.ctime(), fifo.attributes.atime),
@@ -477,7 +473,7 @@ fn the_commands_and_records_of_mounts_do_not_change() {
         })
     };
     let steps = [
-        create("/device", NewKind::Special(Special::BlockDevice(300))),
+        create_at(target("/device"), NewKind::Special(Special::BlockDevice(300))),
         hard_link(&b, "/c"),
         times(b.clone()),
         times(rig.handle("/q")),

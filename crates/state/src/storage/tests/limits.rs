@@ -58,7 +58,7 @@ fn forever(raw: &str) -> Op {
 /// Lets all past expire. Returns the number of commands.
 pub fn reclaim_all(storage: &mut Storage, horizon: Stamp) -> usize {
     let mut commands = 0;
-    while storage.reader().read(|view| is_due(view, horizon)).unwrap() {
+    while storage.read(|view| is_due(view, horizon)) {
         apply_op(storage, reclaim(512, horizon)).unwrap();
         commands += 1;
     }
@@ -84,11 +84,7 @@ fn chain(storage: &mut Storage, name: &str, levels: u64) -> u64 {
 }
 
 fn mkdir_in(directory: u64, name: &str) -> Op {
-    Op::Client(ClientOp::Create {
-        target: below(directory, name),
-        kind: NewKind::Directory,
-        attributes: AttributeChange::default(),
-    })
+    create_at(below(directory, name), NewKind::Directory)
 }
 
 #[track_caller]
@@ -163,10 +159,7 @@ fn a_deeper_tree_of_an_older_format_is_read_renamed_and_deleted() {
     let mut storage = with_format(dir.path(), WITH_LIMITS - 1);
     let bottom = chain(&mut storage, "a", MAX_DEPTH + 10);
     raise(&mut storage, WITH_LIMITS);
-    let path = storage
-        .reader()
-        .read(|view| tree::path_of(view, InodeId(bottom)))
-        .unwrap();
+    let path = storage.read(|view| tree::path_of(view, InodeId(bottom)));
     assert_eq!(path.matches('/').count() as u64, MAX_DEPTH + 10);
     assert_too_deep(&mut storage, mkdir_in(bottom, "/x"));
     apply_op(&mut storage, rename("/a", "/b", Replace::No)).unwrap();
@@ -344,13 +337,7 @@ fn large_answers_count_as_several_requests() {
             },
         )
     });
-    let remembers_first = |storage: &Storage| {
-        storage
-            .reader()
-            .read(|view| view.request(&id("first")))
-            .unwrap()
-            .is_some()
-    };
+    let remembers_first = |storage: &Storage| storage.read(|view| view.request(&id("first"))).is_some();
     apply(&mut storage, &[with_id("second", 9000, large)]);
     assert!(remembers_first(&storage));
     apply(&mut storage, &[with_id("third", 9000, touch("/f"))]);

@@ -25,7 +25,7 @@ fn walk(storage: &Storage, target: &Target, last_link: LastLink) -> Result<Dentr
 
 fn walk_at(storage: &Storage, target: &Target, at: Stamp, last_link: LastLink) -> Result<Dentry, Missing> {
     let place = |view: &StateView<'_>| place_of(view, Demand::UNCHECKED, target, at, last_link);
-    storage.reader().read(place).unwrap()
+    storage.read(place)
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn links_lead_to_where_a_directory_was_before_it_was_renamed() {
     let dir = tempfile::tempdir().unwrap();
     let links = [("/b/here", Some(".")), ("/b/c/up", Some(".."))];
     let mut storage = tree(dir.path(), &[("/b/", None), ("/b/c/", None), links[0], links[1]]);
-    let counters = storage.reader().read(|view| view.counters()).unwrap();
+    let counters = storage.read(|view| view.counters());
     // What stood for a minute stays readable.
     let renamed = at(200_000, rename("/b", "/a", Replace::No));
     apply(&mut storage, &[renamed]).remove(0).unwrap();
@@ -137,13 +137,7 @@ fn a_client_does_not_lose_a_directory_that_is_renamed() {
         dir.path(),
         &[("/a/", None), ("/a/b/", None), ("/a/b/up", Some("../x"))],
     );
-    let create = |raw| {
-        Op::Client(ClientOp::Create {
-            target: below(3, raw),
-            kind: NewKind::File,
-            attributes: AttributeChange::default(),
-        })
-    };
+    let create = |raw| create_at(below(3, raw), NewKind::File);
     apply_op(&mut storage, create("/one")).unwrap();
     apply_op(&mut storage, rename("/a", "/c", Replace::No)).unwrap();
     apply_op(&mut storage, create("/two")).unwrap();
@@ -173,11 +167,7 @@ fn a_client_does_not_lose_a_directory_that_is_renamed() {
         ],
     );
     // The inode of a file is no directory.
-    let in_file = Op::Client(ClientOp::Create {
-        target: below(5, "/x"),
-        kind: NewKind::File,
-        attributes: AttributeChange::default(),
-    });
+    let in_file = create_at(below(5, "/x"), NewKind::File);
     let gone = "parent directory not found: directory 5";
     assert_refused(&mut storage, vec![(in_file, NotFound, gone)]);
     apply_op(&mut storage, restore("/d", "/e")).unwrap();

@@ -20,18 +20,11 @@ fn place(first: u64, count: u64, servers: &[u32]) -> Op {
 
 #[test]
 fn a_whole_run_stays_one_record_and_only_written_blocks_are_placed() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
-    apply_op(&mut storage, touch("/f")).unwrap();
+    let (_dir, mut storage) = state_after([touch("/f")]);
     let (inode, first) = allocated(apply_op(&mut storage, allocate("/f", 12, 4, &[1, 2])));
     let placed = |storage: &Storage| {
         let run = run_at(storage, first).unwrap().run;
-        let of_block = |block| {
-            storage
-                .reader()
-                .read(|view| replicas_of(view, &run, block))
-                .unwrap()
-        };
+        let of_block = |block| storage.read(|view| replicas_of(view, &run, block));
         let servers = run.blocks().flat_map(of_block).map(|server| server.0.to_string());
         (servers.collect::<String>(), dump(storage)["moved"].len())
     };

@@ -25,14 +25,17 @@ use std::path::Path;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
 use minfs_proto::path::CleanPath;
 
+use super::testing::*;
 use super::*;
 use crate::domain::access::rights::Demand;
 use crate::domain::apply::state_hash::{Hashes, StateHash};
 use crate::domain::command::{
-    AllocationPlan, AttributeChange, ClientOp, Command, Condition, Group, NewKind, Op, Outcome, Part,
-    RefusalKind, Replace, RequestId, Target, UpkeepOp,
+    AllocationPlan, AttributeChange, ClientOp, Command, Condition, Group, Handle, NewKind, Op, Outcome, Part,
+    RefusalKind, Replace, RequestId, Target, UpkeepOp, Write,
 };
-use crate::domain::state::{Checksums, Counters, Entry, Garbage, GarbageReason, Origin, Stamp, UsedRun};
+use crate::domain::state::{
+    Checksums, Counters, Entry, Garbage, GarbageReason, Origin, Quota, Stamp, UsedRun,
+};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::walk::{self as tree, LastLink};
 
@@ -72,19 +75,23 @@ mod writes;
 type Dump = BTreeMap<&'static str, Vec<(Vec<u8>, Vec<u8>)>>;
 
 fn options(dir: &Path) -> StorageOptions {
-    StorageOptions {
-        dir: dir.to_owned(),
-        map_size: 64 << 20,
-        verify: true,
-    }
+    storage_options(dir, 64 << 20)
 }
 
 fn open(dir: &Path) -> Storage {
     Storage::open(&options(dir)).unwrap()
 }
 
+impl Storage {
+    /// Reads the state, and panics if the database fails.
+    #[track_caller]
+    fn read<R>(&self, read: impl FnOnce(&StateView<'_>) -> Result<R, StorageError>) -> R {
+        self.reader().read(read).unwrap()
+    }
+}
+
 fn dump(storage: &Storage) -> Dump {
-    let tables = storage.reader().read(|view| view.dump()).unwrap();
+    let tables = storage.read(|view| view.dump());
     tables.into_iter().collect()
 }
 
@@ -102,10 +109,7 @@ fn assert_hashed(storage: &Storage) -> StateHash {
     let progress = storage.progress().unwrap();
     let computed = assert_hash_matches_records(storage);
     if let Some(applied) = progress.applied {
-        let kept = storage
-            .reader()
-            .read(|view| view.hashes(applied.index, 1))
-            .unwrap();
+        let kept = storage.read(|view| view.hashes(applied.index, 1));
         assert_eq!(kept, [(applied.index, computed)].into());
     }
     computed
@@ -122,6 +126,13 @@ fn entry(index: u64, commands: &[Command]) -> LogRecord {
     LogRecord {
         log_id: log_id(index),
         content: RecordContent::Batch(encoding::encode_batch(commands)),
+    }
+}
+
+fn blank(index: u64) -> LogRecord {
+    LogRecord {
+        log_id: log_id(index),
+        content: RecordContent::Blank,
     }
 }
 
@@ -145,10 +156,6 @@ fn path(raw: &str) -> CleanPath {
     CleanPath::parse(raw).unwrap()
 }
 
-fn target(raw: &str) -> Target {
-    path(raw).into()
-}
-
 /// A path from a directory that a client holds open.
 fn below(directory: u64, raw: &str) -> Target {
     Target {
@@ -164,61 +171,18 @@ fn id(text: &str) -> RequestId {
 /// A command at this time, without a request id.
 fn at(time_ms: i64, op: Op) -> Command {
     Command {
-        max_file_size: None,
-        tenure: None,
-        time_ms,
-        request_id: None,
-        digest: 0,
         caller: "anna".into(),
-        op,
+        ..command_at(time_ms, op)
     }
 }
 
 fn with_id(name: &str, time_ms: i64, op: Op) -> Command {
     Command {
-        max_file_size: None,
-        tenure: None,
-        time_ms,
         request_id: Some(id(name)),
         digest: encoding::digest(&op),
         caller: "anna".into(),
-        op,
+        ..command_at(time_ms, op)
     }
-}
-
-fn create(raw: &str, kind: NewKind) -> Op {
-    Op::Client(ClientOp::Create {
-        target: target(raw),
-        kind,
-        attributes: AttributeChange::default(),
-    })
-}
-
-fn mkdir(raw: &str) -> Op {
-    create(raw, NewKind::Directory)
-}
-
-fn touch(raw: &str) -> Op {
-    create(raw, NewKind::File)
-}
-
-fn link(raw: &str, to: &str) -> Op {
-    create(raw, NewKind::Symlink(to.to_owned()))
-}
-
-fn remove(raw: &str, recursive: bool) -> Op {
-    Op::Client(ClientOp::Delete {
-        target: target(raw),
-        recursive,
-    })
-}
-
-fn rename(from: &str, to: &str, replace: Replace) -> Op {
-    Op::Client(ClientOp::Rename {
-        from: target(from),
-        to: target(to),
-        replace,
-    })
 }
 
 fn chmod(raw: &str, mode: u32) -> Op {
@@ -229,6 +193,41 @@ fn chmod(raw: &str, mode: u32) -> Op {
             ..AttributeChange::default()
         },
     })
+}
+
+fn set_quota(raw: &str, bytes: Option<u64>, files: Option<u64>) -> Op {
+    Op::Client(ClientOp::SetRules {
+        target: target(raw),
+        quota: Some(Quota { bytes, files }),
+        keeps_versions: None,
+    })
+}
+
+fn keep_versions(raw: &str, keeps: bool) -> Op {
+    Op::Client(ClientOp::SetRules {
+        target: target(raw),
+        quota: None,
+        keeps_versions: Some(keeps),
+    })
+}
+
+/// A write that changes nothing. A test sets the fields that it needs.
+fn empty_write(file: Handle) -> Write {
+    Write {
+        file,
+        truncate: None,
+        ranges: Vec::new(),
+        extend_to: 0,
+        amends: false,
+        is_same_save: false,
+        compacts: false,
+        clears_setuid: false,
+        expected: Vec::new(),
+        plan: None,
+        block_checksums: Vec::new(),
+        content_crc32c: None,
+        expected_size: None,
+    }
 }
 
 fn copy(from: &str, at: Stamp, to: &str) -> Op {
@@ -248,13 +247,6 @@ fn restore(from: &str, to: &str) -> Op {
     })
 }
 
-fn snapshot_of(name: &str, at: Stamp) -> Op {
-    Op::Client(ClientOp::CreateSnapshot {
-        name: name.to_owned(),
-        at,
-    })
-}
-
 fn delete_snapshot(name: &str) -> Op {
     Op::Client(ClientOp::DeleteSnapshot {
         name: name.to_owned(),
@@ -271,20 +263,8 @@ fn reclaim(limit: u32, horizon: Stamp) -> Op {
 }
 
 fn allocate(raw: &str, size: u64, block_size: u64, servers: &[u32]) -> Op {
-    Op::Client(ClientOp::Allocate {
-        before: 0,
-        target: target(raw),
-        size,
-        plan: Some(AllocationPlan {
-            block_size,
-            replication: servers.len().min(2) as u32,
-            servers: servers.iter().copied().map(ServerId).collect(),
-            scheme: None,
-        }),
-        staged: false,
-        wishes: Default::default(),
-        block_checksums: Vec::new(),
-    })
+    let plan = plan_of(block_size, servers.len().min(2) as u32, servers);
+    Op::Client(allocation(target(raw), size, Some(plan), false))
 }
 
 /// Writes a small file with its content.
@@ -298,12 +278,7 @@ fn put(raw: &str, content: &'static [u8], servers: &[u32]) -> Op {
         },
         attributes: AttributeChange::default(),
         condition: Condition::Any,
-        plan: Some(AllocationPlan {
-            block_size: 8,
-            replication: servers.len().min(2) as u32,
-            servers: servers.iter().copied().map(ServerId).collect(),
-            scheme: None,
-        }),
+        plan: Some(plan_of(8, servers.len().min(2) as u32, servers)),
     })
 }
 
@@ -406,7 +381,7 @@ fn apply_op(storage: &mut Storage, op: Op) -> Applied {
 
 /// The paths of every entry below the root, in order of depth and name.
 fn paths(storage: &Storage) -> Vec<String> {
-    storage.reader().read(|view| Ok(paths_in(view))).unwrap()
+    storage.read(|view| Ok(paths_in(view)))
 }
 
 fn paths_in(view: &StateView<'_>) -> Vec<String> {
@@ -429,7 +404,7 @@ fn paths_in(view: &StateView<'_>) -> Vec<String> {
 }
 
 fn counters(storage: &Storage) -> Counters {
-    storage.reader().read(|view| view.counters()).unwrap()
+    storage.read(|view| view.counters())
 }
 
 /// Writes to the tables directly, without a command.
@@ -467,31 +442,38 @@ fn differences(before: &Dump, after: &Dump) -> BTreeMap<&'static str, usize> {
 fn with_servers(dir: &Path) -> Storage {
     let mut storage = open(dir);
     for n in 1..=3 {
-        let register = Op::Upkeep(UpkeepOp::RegisterDataServer {
-            id: format!("ds-{n}"),
-            addr: format!("localhost:800{n}"),
-            own_from: crate::domain::state::ALL_OWN,
-        });
+        let register = register_server(&format!("ds-{n}"), &format!("localhost:800{n}"));
         apply_op(&mut storage, register).unwrap();
     }
     storage
 }
 
+/// A temporary storage with DataServers 1 to 3, in which these operations have succeeded.
+fn state_after<const N: usize>(ops: [Op; N]) -> (tempfile::TempDir, Storage) {
+    let dir = tempfile::tempdir().unwrap();
+    let mut storage = with_servers(dir.path());
+    for op in ops {
+        apply_op(&mut storage, op).unwrap();
+    }
+    (dir, storage)
+}
+
 fn find(storage: &Storage, raw: &str) -> Option<Entry> {
-    let found = storage.reader().read(|view| {
-        tree::find(
-            view,
-            Demand::UNCHECKED,
-            &target(raw),
-            Stamp::PRESENT,
-            LastLink::Keep,
-        )
-    });
-    found.unwrap().unwrap()
+    storage
+        .read(|view| {
+            tree::find(
+                view,
+                Demand::UNCHECKED,
+                &target(raw),
+                Stamp::PRESENT,
+                LastLink::Keep,
+            )
+        })
+        .unwrap()
 }
 
 fn run_at(storage: &Storage, first: u64) -> Option<UsedRun> {
-    storage.reader().read(|view| view.run(BlockId(first))).unwrap()
+    storage.read(|view| view.run(BlockId(first)))
 }
 
 /// All garbage: first block, number of blocks, reason and time.

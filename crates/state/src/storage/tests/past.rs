@@ -7,7 +7,7 @@ use RefusalKind::{AlreadyExists, FailedPrecondition, InvalidArgument, NotFound};
 use super::*;
 use crate::domain::history::expiry::horizon_for;
 use crate::domain::history::past::check_readable;
-use crate::domain::state::{Change, EntryKind, Quota};
+use crate::domain::state::{Change, EntryKind};
 
 const SECOND: i64 = 1_000;
 const MINUTE: i64 = 60 * SECOND;
@@ -33,10 +33,10 @@ fn do_at(storage: &mut Storage, now: i64, op: Op) -> Outcome {
 /// The sizes of the files as they were at a moment, by path.
 fn sizes(storage: &Storage, at: Stamp, raws: &[&str]) -> Vec<Option<u64>> {
     let size = |raw: &&str| {
-        let found = storage
-            .reader()
-            .read(|view| tree::find(view, Demand::UNCHECKED, &target(raw), at, LastLink::Keep));
-        found.unwrap().unwrap().map(|entry| entry.size)
+        storage
+            .read(|view| tree::find(view, Demand::UNCHECKED, &target(raw), at, LastLink::Keep))
+            .unwrap()
+            .map(|entry| entry.size)
     };
     raws.iter().map(size).collect()
 }
@@ -91,7 +91,7 @@ fn a_name_stays_at_its_moments_and_a_stand_in_shows_that_it_is_one() {
     );
     assert_eq!(past(&storage, "d"), [(0, 1, 8, Renamed)]);
     let read = |view: &StateView<'_>| tree::entry_at(view, InodeId::ROOT, "f", Stamp::end_of(3 * SECOND));
-    let stand_in = storage.reader().read(read).unwrap().unwrap();
+    let stand_in = storage.read(read).unwrap();
     assert_eq!((stand_in.size, stand_in.since.ms()), (4, 4 * SECOND));
 }
 
@@ -137,8 +137,7 @@ fn versions_within_a_minute_count_as_one_except_the_last_before_the_present() {
 #[test]
 fn older_formats_thin_out_what_lives_on() {
     use Change::{Modified, Renamed, Replaced};
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
+    let (_dir, mut storage) = state_after([]);
     write(&mut storage, 10 * SECOND, "/f", 1);
     write(&mut storage, 70 * SECOND, "/f", 2);
     do_at(&mut storage, 80 * SECOND, chmod("/f", 0o600));
@@ -188,16 +187,8 @@ fn a_version_that_stood_at_the_horizon_is_kept() {
 
 #[test]
 fn a_directory_can_keep_every_version() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
-    let keep = |raw: &str, keeps| {
-        Op::Client(ClientOp::SetRules {
-            target: target(raw),
-            quota: None,
-            keeps_versions: Some(keeps),
-        })
-    };
-    for op in [mkdir("/d"), mkdir("/d/e"), keep("/d", true)] {
+    let (_dir, mut storage) = state_after([]);
+    for op in [mkdir("/d"), mkdir("/d/e"), keep_versions("/d", true)] {
         do_at(&mut storage, 1, op);
     }
     for size in 1..=9 {
@@ -206,7 +197,7 @@ fn a_directory_can_keep_every_version() {
     }
     let kept = |storage: &Storage| dump(storage)["past"].len();
     assert_eq!(kept(&storage), 8 + 1);
-    do_at(&mut storage, 2, keep("/d", false));
+    do_at(&mut storage, 2, keep_versions("/d", false));
     write(&mut storage, 2, "/d/e/f", 10);
     assert_eq!(
         kept(&storage),
@@ -315,8 +306,7 @@ fn a_directory_comes_back_without_what_was_taken_out_of_it() {
 
 #[test]
 fn an_overwritten_file_gets_its_version_before_again() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
+    let (_dir, mut storage) = state_after([]);
     write(&mut storage, MINUTE, "/f", 5);
     write(&mut storage, 2 * MINUTE, "/f", 7);
     for (minute, size) in [(3, 5), (4, 7), (5, 5)] {
@@ -402,8 +392,7 @@ fn the_deepest_directory_comes_back() {
 
 #[test]
 fn a_copy_has_the_same_blocks_until_the_last_of_both_has_expired() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
+    let (_dir, mut storage) = state_after([]);
     write(&mut storage, MINUTE, "/f", 5);
     do_at(&mut storage, 2 * MINUTE, remove("/f", false));
     let then = Stamp::end_of(MINUTE);
@@ -420,21 +409,19 @@ fn a_copy_has_the_same_blocks_until_the_last_of_both_has_expired() {
 
 fn sizes_of_kept_files(storage: &Storage) -> Vec<u64> {
     use crate::domain::history::kept_files::{Position, Walk};
-    let sizes = storage.reader().read(|view| {
+    storage.read(|view| {
         let (mut walk, mut sizes) = (Walk::new(view, Position::before(InodeId::ROOT))?, Vec::new());
         while walk.position().is_some() {
             sizes.extend(walk.step()?.map(|file| file.entry.size));
         }
         sizes.sort_unstable();
         Ok(sizes)
-    });
-    sizes.unwrap()
+    })
 }
 
 #[test]
 fn a_snapshot_keeps_its_moment_until_it_is_deleted() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
+    let (_dir, mut storage) = state_after([]);
     do_at(&mut storage, MINUTE, mkdir("/d"));
     write(&mut storage, MINUTE, "/d/f", 5);
     write(&mut storage, MINUTE, "/d/same", 4);
@@ -460,10 +447,7 @@ fn a_snapshot_keeps_its_moment_until_it_is_deleted() {
     );
     let second = do_at(&mut storage, 2 * MINUTE, snapshot_of("t", moment));
     assert_eq!(second, Outcome::SnapshotCreated { at: moment });
-    let is_readable = |storage: &Storage| {
-        let checked = storage.reader().read(|view| check_readable(view, moment));
-        checked.unwrap().is_ok()
-    };
+    let is_readable = |storage: &Storage| storage.read(|view| check_readable(view, moment)).is_ok();
     for (name, readable) in [("s", true), ("t", false)] {
         do_at(&mut storage, 2 * MINUTE, delete_snapshot(name));
         do_at(&mut storage, 2 * MINUTE, reclaim(99, Stamp(0)));
@@ -506,10 +490,7 @@ fn the_age_of_the_past_is_time_of_service() {
     assert!(deleted.is_sorted(), "{deleted:?}");
     let horizon = |keep| {
         let served = counters(&storage).served_ms;
-        storage
-            .reader()
-            .read(|view| horizon_for(view, served, keep))
-            .unwrap()
+        storage.read(|view| horizon_for(view, served, keep))
     };
     for (keep, expired) in [
         (0, Stamp::PRESENT),
@@ -538,24 +519,13 @@ fn the_age_of_the_past_is_time_of_service() {
 
 #[test]
 fn a_quota_is_refused_by_the_name_of_its_directory() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
-    let limit = |raw: &str, bytes, files| {
-        Op::Client(ClientOp::SetRules {
-            target: target(raw),
-            quota: Some(Quota { bytes, files }),
-            keeps_versions: None,
-        })
-    };
-    for op in [
+    let (_dir, mut storage) = state_after([
         mkdir("/a"),
         mkdir("/a/b"),
         touch("/a/b/f"),
         touch("/x"),
-        limit("/a", Some(9), Some(2)),
-    ] {
-        apply_op(&mut storage, op).unwrap();
-    }
+        set_quota("/a", Some(9), Some(2)),
+    ]);
     apply_op(&mut storage, allocate("/a/b/f", 12, 4, &[1, 2])).unwrap();
     let (files, bytes) = (
         "quota exceeded: /a may have 2 files",
@@ -573,7 +543,7 @@ fn a_quota_is_refused_by_the_name_of_its_directory() {
     );
     // What does not grow is allowed, also beyond the quota.
     apply_op(&mut storage, finalize("/a/b/f", 4, 9)).unwrap();
-    apply_op(&mut storage, limit("/a", Some(1), Some(1))).unwrap();
+    apply_op(&mut storage, set_quota("/a", Some(1), Some(1))).unwrap();
     apply_op(&mut storage, rename("/a/b/f", "/a/f", Replace::No)).unwrap();
     apply_op(&mut storage, rename("/x", "/a/f", Replace::Exchange)).unwrap();
     apply_op(&mut storage, remove("/a", true)).unwrap();

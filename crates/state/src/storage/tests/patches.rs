@@ -73,12 +73,7 @@ impl Mount {
     }
 
     fn plan(&self) -> Option<AllocationPlan> {
-        Some(AllocationPlan {
-            block_size: self.block_size,
-            replication: 2,
-            servers: [1, 2, 3].map(ServerId).into(),
-            scheme: None,
-        })
+        Some(plan_of(self.block_size, 2, &[1, 2, 3]))
     }
 
     /// An allocation whose bytes nobody reads.
@@ -124,19 +119,10 @@ impl Mount {
             source,
         };
         Write {
-            file: self.handle(raw),
-            truncate: None,
             ranges: ranges.into_iter().map(range).collect(),
-            extend_to: 0,
             amends: true,
-            compacts: false,
-            clears_setuid: false,
-            is_same_save: false,
-            expected: Vec::new(),
             plan: self.plan(),
-            block_checksums: Vec::new(),
-            content_crc32c: None,
-            expected_size: None,
+            ..empty_write(self.handle(raw))
         }
     }
 
@@ -170,10 +156,7 @@ impl Mount {
     }
 
     fn runs(&self, file: &Entry) -> Vec<UsedRun> {
-        self.storage
-            .reader()
-            .read(|view| runs_of_file(view, file))
-            .unwrap()
+        self.storage.read(|view| runs_of_file(view, file))
     }
 
     /// The blocks of a file, as a reader gets them.
@@ -197,7 +180,7 @@ impl Mount {
             bytes
         };
         let runs = self.runs(file);
-        let blocks = self.storage.reader().read(|view| {
+        self.storage.read(|view| {
             let of_run = |used| {
                 UsedRun::clone(used)
                     .run
@@ -205,8 +188,7 @@ impl Mount {
                     .map(move |block| read(view, used, block))
             };
             Ok(runs.iter().flat_map(of_run).collect())
-        });
-        blocks.unwrap()
+        })
     }
 
     fn read(&self, raw: &str) -> Vec<u8> {

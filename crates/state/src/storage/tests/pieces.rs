@@ -34,13 +34,13 @@ fn a_composed_file_has_a_largest_number_of_pieces_and_of_bytes() {
 
 #[test]
 fn what_is_deleted_forever_leaves_nothing_although_a_snapshot_has_it() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
-    apply_op(&mut storage, mkdir("/d")).unwrap();
-    apply_op(&mut storage, stage("/d/f", 4, 4, &[1, 2])).unwrap();
-    apply_op(&mut storage, finalize_staged("/d/f", 3, 4, 1)).unwrap();
-    apply_op(&mut storage, snapshot_of("s", Stamp::PRESENT)).unwrap();
-    apply_op(&mut storage, remove("/d", true)).unwrap();
+    let (_dir, mut storage) = state_after([
+        mkdir("/d"),
+        stage("/d/f", 4, 4, &[1, 2]),
+        finalize_staged("/d/f", 3, 4, 1),
+        snapshot_of("s", Stamp::PRESENT),
+        remove("/d", true),
+    ]);
     let forever = Op::Client(ClientOp::DeleteForever {
         target: target("/d"),
         recursive: false,

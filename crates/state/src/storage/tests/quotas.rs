@@ -9,23 +9,15 @@ use super::users::{assert_denied, by, subject, with_users};
 use super::*;
 use crate::domain::formats::WITH_LIMITS;
 use crate::domain::history::past_shares::{Share, Shares, Shortage, Sums};
-use crate::domain::state::{Quota, Reserved};
+use crate::domain::state::Reserved;
 
 const KB: u64 = 1000;
 const MIB: u64 = 1 << 20;
 
-fn quota(raw: &str, bytes: Option<u64>, files: Option<u64>) -> Op {
-    Op::Client(ClientOp::SetRules {
-        target: target(raw),
-        quota: Some(Quota { bytes, files }),
-        keeps_versions: None,
-    })
-}
-
 /// `anna` writes `/a`, which may have so many bytes.
 fn with_quota(dir: &Path, bytes: u64) -> Storage {
     let mut storage = with_users(dir);
-    apply_op(&mut storage, quota("/a", Some(bytes), None)).unwrap();
+    apply_op(&mut storage, set_quota("/a", Some(bytes), None)).unwrap();
     storage
 }
 
@@ -46,12 +38,7 @@ fn review(runs: &[u64]) -> Op {
 
 fn reserved(storage: &Storage) -> Reserved {
     let inode = find(storage, "/a").unwrap().inode;
-    storage
-        .reader()
-        .read(|view| view.directory(inode))
-        .unwrap()
-        .unwrap()
-        .reserved
+    storage.read(|view| view.directory(inode)).unwrap().reserved
 }
 
 #[test]
@@ -132,7 +119,7 @@ fn a_file_that_replaces_its_parts_counts_once() {
 fn open_writes_count_as_files() {
     let dir = tempfile::tempdir().unwrap();
     let mut storage = with_users(dir.path());
-    apply_op(&mut storage, quota("/a", None, Some(3))).unwrap();
+    apply_op(&mut storage, set_quota("/a", None, Some(3))).unwrap();
     begin(&mut storage, "/a/new", 1).unwrap();
     let refusal = begin(&mut storage, "/a/more", 1).unwrap_err();
     assert_eq!(
@@ -225,8 +212,8 @@ fn only_who_may_set_a_quota_may_end_it() {
     for op in [
         mkdir("/a/d/q"),
         mkdir("/a/other"),
-        quota("/a/d/q", Some(KB), None),
-        quota("/b/d", None, Some(1)),
+        set_quota("/a/d/q", Some(KB), None),
+        set_quota("/b/d", None, Some(1)),
     ] {
         apply_op(&mut storage, op).unwrap();
     }
@@ -242,20 +229,19 @@ fn only_who_may_set_a_quota_may_end_it() {
     assert_denied(&mut storage, "anna", ends);
     by(&mut storage, subject("bert"), remove("/b/d", true)).unwrap();
     by(&mut storage, subject("anna"), remove("/a/other", true)).unwrap();
-    apply_op(&mut storage, quota("/a/d/q", None, None)).unwrap();
+    apply_op(&mut storage, set_quota("/a/d/q", None, None)).unwrap();
     by(&mut storage, subject("anna"), remove("/a", true)).unwrap();
 }
 
 #[test]
 fn the_quotas_of_an_older_format_are_counted_while_they_change() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
+    let (_dir, mut storage) = state_after([]);
     raise(&mut storage, WITH_LIMITS - 1);
     apply_op(&mut storage, mkdir("/top")).unwrap();
     for raw in (0..100).map(|n| format!("/top/{n}")) {
         apply_op(
             &mut storage,
-            group(true, [mkdir(&raw), quota(&raw, Some(KB), None)]),
+            group(true, [mkdir(&raw), set_quota(&raw, Some(KB), None)]),
         )
         .unwrap();
     }
@@ -263,8 +249,8 @@ fn the_quotas_of_an_older_format_are_counted_while_they_change() {
     apply_op(&mut storage, reclaim(1, Stamp(0))).unwrap();
     assert!(counters(&storage).uncounted_from.is_some());
     let changes = [
-        quota("/top/0", None, None),
-        quota("/top/99", None, None),
+        set_quota("/top/0", None, None),
+        set_quota("/top/99", None, None),
         remove("/top/1", true),
         remove("/top/98", true),
     ];
@@ -279,7 +265,7 @@ fn shares(storage: &Storage) -> (Vec<Share>, Sums) {
     let (mut found, mut sums) = (Vec::new(), Sums::default());
     let read =
         |view: &StateView<'_>| Shares::new(Shortage::Blocks).read(view, 100, |share| found.push(share));
-    assert!(!storage.reader().read(read).unwrap());
+    assert!(!storage.read(read));
     found.iter().for_each(|share| sums.add(share));
     (found, sums)
 }
@@ -314,7 +300,7 @@ fn the_past_of_a_heavy_directory_goes_first_and_is_not_shown_in_part() {
     let read = |raw, at| {
         let find =
             |view: &StateView<'_>| tree::find(view, Demand::UNCHECKED, &target(raw), at, LastLink::Keep);
-        storage.reader().read(find).unwrap().map(|found| found.is_some())
+        storage.read(find).map(|found| found.is_some())
     };
     assert_eq!(
         (read("/b/old", of_bert), read("/a/kept", in_snapshot)),
@@ -335,10 +321,9 @@ fn the_past_of_a_heavy_directory_goes_first_and_is_not_shown_in_part() {
 
 #[test]
 fn a_quota_from_the_same_log_entry_is_counted_with_those_of_an_older_format() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
+    let (_dir, mut storage) = state_after([]);
     raise(&mut storage, WITH_LIMITS - 1);
-    let with_quota = |raw| group(true, [mkdir(raw), quota(raw, Some(KB), None)]);
+    let with_quota = |raw| group(true, [mkdir(raw), set_quota(raw, Some(KB), None)]);
     apply_op(&mut storage, with_quota("/old")).unwrap();
     raise(&mut storage, WITH_LIMITS);
     apply(

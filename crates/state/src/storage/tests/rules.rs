@@ -11,8 +11,7 @@ use crate::domain::tables::{ReadTables, RequestRecord, Tables};
 use crate::encoding::digest;
 
 fn remembers(storage: &Storage, name: &str) -> bool {
-    let found = storage.reader().read(|view| view.request(&id(name)));
-    found.unwrap().is_some()
+    storage.read(|view| view.request(&id(name))).is_some()
 }
 
 // --- Repeats ---
@@ -229,30 +228,14 @@ fn the_number_of_stored_requests_is_bounded() {
 
 #[test]
 fn a_refusal_changes_only_the_applied_index() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
-    for op in [
+    let (_dir, mut storage) = state_after([
         mkdir("/d"),
         touch("/d/f"),
         allocate("/a", 10, 4, &[1, 2, 3]),
         finalize("/a", 4, 10),
-    ] {
-        apply_op(&mut storage, op).unwrap();
-    }
-    let unplanned = Op::Client(ClientOp::Allocate {
-        before: 0,
-        target: target("/a"),
-        size: 1,
-        plan: None,
-        staged: false,
-        wishes: Default::default(),
-        block_checksums: Vec::new(),
-    });
-    let unnamed = Op::Upkeep(UpkeepOp::RegisterDataServer {
-        id: String::new(),
-        addr: "localhost:1".to_owned(),
-        own_from: crate::domain::state::ALL_OWN,
-    });
+    ]);
+    let unplanned = Op::Client(allocation(target("/a"), 1, None, false));
+    let unnamed = register_server("", "localhost:1");
     let status = Op::Upkeep(UpkeepOp::SetDataServerStatus {
         server: ServerId(9),
         status: crate::domain::state::ServerStatus::Down,
@@ -387,8 +370,7 @@ fn commands_are_refused_when_numbers_are_exhausted() {
 
 #[test]
 fn directory_sizes_stay_below_2_to_63() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
+    let (_dir, mut storage) = state_after([]);
     let huge = i64::MAX as u64;
     apply_op(&mut storage, mkdir("/d")).unwrap();
     for name in ["/d/a", "/d/b"] {
@@ -421,9 +403,7 @@ fn directory_sizes_stay_below_2_to_63() {
 
 #[test]
 fn an_allocation_is_one_small_record_however_large_the_file() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
-    apply_op(&mut storage, touch("/f")).unwrap();
+    let (_dir, mut storage) = state_after([touch("/f")]);
     let before = dump(&storage);
     let answer = apply_op(&mut storage, allocate("/f", 1 << 44, 4 << 20, &[1, 2, 3]));
     let Ok(Outcome::Allocated { blocks, .. }) = answer else {
@@ -441,29 +421,19 @@ fn an_allocation_is_one_small_record_however_large_the_file() {
 
 #[test]
 fn moving_a_replica_touches_one_record() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
-    apply_op(&mut storage, allocate("/f", 100, 1, &[1, 2])).unwrap();
-    apply_op(&mut storage, allocate("/g", 100, 1, &[1, 2])).unwrap();
+    let (_dir, mut storage) = state_after([allocate("/f", 100, 1, &[1, 2]), allocate("/g", 100, 1, &[1, 2])]);
     let before = dump(&storage);
-    let moved = Op::Upkeep(UpkeepOp::MoveReplica {
-        block: BlockId(100),
-        from: ServerId(1),
-        to: ServerId(3),
-    });
+    let moved = move_replica(100, 1, 3);
     apply_op(&mut storage, moved).unwrap();
     assert_eq!(
         differences(&before, &dump(&storage)),
         [("moved", 1), ("meta", 1)].into()
     );
     let replicas = |block: u64| {
-        storage
-            .reader()
-            .read(|view| {
-                let owned = view.run_of(BlockId(block))?.unwrap();
-                crate::domain::blocks::replicas::replicas_of(view, &owned.run, BlockId(block))
-            })
-            .unwrap()
+        storage.read(|view| {
+            let owned = view.run_of(BlockId(block))?.unwrap();
+            crate::domain::blocks::replicas::replicas_of(view, &owned.run, BlockId(block))
+        })
     };
     assert_eq!(
         replicas(100),
@@ -477,23 +447,9 @@ fn moving_a_replica_touches_one_record() {
 #[test]
 fn replicas_are_added_up_to_the_replication_of_the_file() {
     use RefusalKind::{AlreadyExists, FailedPrecondition, NotFound};
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
-    let plan = AllocationPlan {
-        block_size: 1,
-        replication: 3,
-        servers: vec![ServerId(1), ServerId(2)],
-        scheme: None,
-    };
-    let allocate = Op::Client(ClientOp::Allocate {
-        before: 0,
-        target: target("/f"),
-        size: 2,
-        plan: Some(plan),
-        staged: false,
-        wishes: Default::default(),
-        block_checksums: Vec::new(),
-    });
+    let (_dir, mut storage) = state_after([]);
+    let plan = plan_of(1, 3, &[1, 2]);
+    let allocate = Op::Client(allocation(target("/f"), 2, Some(plan), false));
     apply_op(&mut storage, allocate).unwrap();
     let add = |block, to| {
         Op::Upkeep(UpkeepOp::AddReplica {
@@ -503,19 +459,14 @@ fn replicas_are_added_up_to_the_replication_of_the_file() {
     };
     apply_op(&mut storage, add(2, 3)).unwrap();
     let replicas = |block| {
-        let found = storage.reader().read(|view| {
+        storage.read(|view| {
             let owned = view.run_of(BlockId(block))?.unwrap();
             crate::domain::blocks::replicas::replicas_of(view, &owned.run, BlockId(block))
-        });
-        found.unwrap()
+        })
     };
     assert_eq!(replicas(1), [ServerId(1), ServerId(2)]);
     assert_eq!(replicas(2), [ServerId(2), ServerId(1), ServerId(3)]);
-    let fourth = Op::Upkeep(UpkeepOp::RegisterDataServer {
-        id: "ds-4".to_owned(),
-        addr: "localhost:8004".to_owned(),
-        own_from: crate::domain::state::ALL_OWN,
-    });
+    let fourth = register_server("ds-4", "localhost:8004");
     apply_op(&mut storage, fourth).unwrap();
     let cases = vec![
         (add(3, 3), NotFound, "no file has block 3"),
@@ -528,9 +479,7 @@ fn replicas_are_added_up_to_the_replication_of_the_file() {
 
 #[test]
 fn records_of_moved_replicas_stay_until_the_garbage_is_released() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
-    apply_op(&mut storage, allocate("/f", 4, 1, &[1, 2])).unwrap();
+    let (_dir, mut storage) = state_after([allocate("/f", 4, 1, &[1, 2])]);
     for block in 1..=4 {
         apply_op(&mut storage, move_replica(block, 1, 3)).unwrap();
     }
@@ -556,9 +505,7 @@ fn records_of_moved_replicas_stay_until_the_garbage_is_released() {
 
 #[test]
 fn a_deletion_touches_nothing_below_the_directory_and_is_reclaimed_in_batches() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
-    apply_op(&mut storage, mkdir("/d")).unwrap();
+    let (_dir, mut storage) = state_after([mkdir("/d")]);
     for n in 0..10 {
         apply_op(&mut storage, mkdir(&format!("/d/{n}"))).unwrap();
         for m in 0..5 {
@@ -630,9 +577,7 @@ fn children_are_listed_in_byte_order() {
         apply_op(&mut storage, op).unwrap();
     }
     let names: Vec<_> = storage
-        .reader()
         .read(|view| view.children(InodeId(2), "", usize::MAX))
-        .unwrap()
         .into_iter()
         .map(|(name, _)| name)
         .collect();
@@ -660,13 +605,8 @@ fn names_and_paths_of_maximum_length_can_be_stored() {
     }
     assert_eq!(deep.len(), 4096);
     let command = Command {
-        max_file_size: None,
-        tenure: None,
-        time_ms: 1,
         request_id: Some(RequestId::new(&[0xff; RequestId::MAX_BYTES]).unwrap()),
-        digest: 0,
-        caller: Default::default(),
-        op: remove(&deep, false),
+        ..command_at(1, remove(&deep, false))
     };
     let answers = apply(&mut storage, &[command.clone(), command]);
     assert_eq!(answers, [Ok(Outcome::Deleted), Ok(Outcome::Deleted)]);

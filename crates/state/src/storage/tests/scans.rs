@@ -144,13 +144,10 @@ fn assert_scans<T: ReadTables<Error = StorageError>>(tables: &T) {
 fn read_and_write_transactions_give_the_same_results() {
     let dir = tempfile::tempdir().unwrap();
     let storage = filled(dir.path());
-    storage
-        .reader()
-        .read(|view| {
-            assert_scans(view);
-            Ok(())
-        })
-        .unwrap();
+    storage.read(|view| {
+        assert_scans(view);
+        Ok(())
+    });
     write_directly(&storage, |txn| {
         assert_scans(txn);
         Ok(())
@@ -167,13 +164,10 @@ fn range_reads_of_a_new_state_are_empty() {
     }
     let dir = tempfile::tempdir().unwrap();
     let storage = open(dir.path());
-    storage
-        .reader()
-        .read(|view| {
-            assert_nothing(view);
-            Ok(())
-        })
-        .unwrap();
+    storage.read(|view| {
+        assert_nothing(view);
+        Ok(())
+    });
     write_directly(&storage, |txn| {
         assert_nothing(txn);
         Ok(())

@@ -149,7 +149,7 @@ impl Site {
                 ..pb::RecordToken::default()
             }))
         };
-        self.storage.reader().read(judge).unwrap()
+        self.storage.read(judge)
     }
 
     fn sign_in(&mut self, token: &VerifiedToken, role: &str) -> Option<Subject> {
@@ -166,11 +166,7 @@ impl Site {
     }
 
     fn folders(&self, key: &Subject) -> Vec<String> {
-        let access = self
-            .storage
-            .reader()
-            .read(|view| Access::of(view, key, 0))
-            .unwrap();
+        let access = self.storage.read(|view| Access::of(view, key, 0));
         access.map_or(Vec::new(), |access| {
             access.user().unwrap().grants.keys().cloned().collect()
         })
@@ -428,9 +424,7 @@ fn expired_sign_ins_are_removed_unless_a_key_needs_them() {
     }
     let stored = site
         .storage
-        .reader()
-        .read(|view| view.indexed(Index::SignInExpiry, "", 1000))
-        .unwrap();
+        .read(|view| view.indexed(Index::SignInExpiry, "", 1000));
     assert!(stored.len() < 30, "{}", stored.len());
     assert_eq!(site.folders(&first), ["/x"]);
 }
@@ -537,7 +531,7 @@ fn the_indexes_find_what_an_older_format_has_stored() {
                 .map(|user| user.unwrap().name);
             Ok::<_, StorageError>(Vec::from_iter(users.into_iter().chain(paths)).join(" "))
         };
-        site.storage.reader().read(find).unwrap()
+        site.storage.read(find)
     };
     for format in [16, FORMAT] {
         site.run(UpkeepOp::RaiseFormat { format }).unwrap();

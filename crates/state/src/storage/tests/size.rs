@@ -20,16 +20,12 @@ fn scattered(n: u64) -> String {
 fn bytes_per_file(count: u64, format: Option<u32>, name: fn(u64) -> String) -> f64 {
     const BATCH: u64 = 256;
     let dir = tempfile::tempdir().unwrap();
-    let mut storage = Storage::open(&StorageOptions {
-        map_size: 1 << 30,
-        ..options(dir.path())
-    })
-    .unwrap();
+    let mut storage = Storage::open(&storage_options(dir.path(), 1 << 30)).unwrap();
     let is_sealed = format >= Some(WITH_BLOCK_CHECKSUMS);
     if let Some(format) = format {
         apply_op(&mut storage, UpkeepOp::RaiseFormat { format }.into()).unwrap();
     }
-    let bytes = |storage: &Storage| storage.reader().read(|view| view.bytes()).unwrap();
+    let bytes = |storage: &Storage| storage.read(|view| view.bytes());
     let (empty, block_size) = (bytes(&storage), 4 << 20);
     for begin in (1..=count).step_by(BATCH as usize) {
         let numbers = begin..=count.min(begin + BATCH - 1);

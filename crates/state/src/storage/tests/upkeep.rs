@@ -25,8 +25,7 @@ fn discard_orphans(orphans: &[(u64, &[u32])]) -> Op {
 
 #[test]
 fn an_abandoned_plain_write_leaves_an_empty_file_without_blocks() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
+    let (_dir, mut storage) = state_after([]);
     apply(&mut storage, &[at(10, allocate("/f", 12, 4, &[1, 2]))]);
     let before = dump(&storage);
     let answer = apply(&mut storage, &[at(30, abandon(&[1]))]);
@@ -62,16 +61,12 @@ fn an_abandoned_plain_write_leaves_an_empty_file_without_blocks() {
 
 #[test]
 fn an_abandoned_staged_write_leaves_only_garbage() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
-    for op in [
+    let (_dir, mut storage) = state_after([
         allocate("/f", 4, 4, &[1, 2]),
         finalize("/f", 2, 4),
         stage("/f", 8, 4, &[1, 2]),
         stage("/g", 8, 4, &[1, 2]),
-    ] {
-        apply_op(&mut storage, op).unwrap();
-    }
+    ]);
     let before = dump(&storage);
     let answer = apply(&mut storage, &[at(30, abandon(&[4, 2]))]);
     assert_eq!(answer, [Ok(Outcome::WritesAbandoned { writes: 2 })]);
@@ -92,9 +87,7 @@ fn an_abandoned_staged_write_leaves_only_garbage() {
 
 #[test]
 fn only_open_writes_are_abandoned() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
-    for op in [
+    let (_dir, mut storage) = state_after([
         allocate("/full", 8, 4, &[1, 2]), // inode 2, blocks 1 and 2
         finalize("/full", 2, 8),
         stage("/staged", 4, 4, &[1, 2]), // inode 3, block 3
@@ -104,9 +97,7 @@ fn only_open_writes_are_abandoned() {
         allocate("/again", 4, 4, &[1, 2]), // inode 5, block 5
         finalize("/again", 5, 4),
         allocate("/again", 8, 4, &[1, 2]), // inode 5, blocks 6 and 7
-    ] {
-        apply_op(&mut storage, op).unwrap();
-    }
+    ]);
     let before = dump(&storage);
     // A finalized write, a deleted file, a block that is not the first one, and a block that was never allocated.
     for runs in [&[][..], &[1, 3, 4, 5, 7, 0, 99, u64::MAX]] {
@@ -120,18 +111,14 @@ fn only_open_writes_are_abandoned() {
 
 #[test]
 fn a_write_below_a_deleted_directory_can_be_abandoned_or_reclaimed() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
-    for op in [
+    let (_dir, mut storage) = state_after([
         mkdir("/d"),                     // inode 2
         allocate("/d/a", 4, 4, &[1, 2]), // block 1
         allocate("/d/b", 4, 4, &[1, 2]), // block 2
         remove("/d", true),
         mkdir("/d"),
         allocate("/d/a", 4, 4, &[1, 2]), // block 3: has the same path, and stays
-    ] {
-        apply_op(&mut storage, op).unwrap();
-    }
+    ]);
     assert_eq!(
         apply(&mut storage, &[at(50, abandon(&[1]))]),
         [Ok(Outcome::WritesAbandoned { writes: 1 })]
@@ -154,15 +141,8 @@ fn a_write_below_a_deleted_directory_can_be_abandoned_or_reclaimed() {
 
 #[test]
 fn replicas_of_open_writes_can_be_moved() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
-    apply_op(&mut storage, stage("/f", 8, 4, &[1, 2])).unwrap();
-    apply_op(&mut storage, move_replica(2, 1, 3)).unwrap();
-    apply_op(&mut storage, abandon(&[1])).unwrap();
-    let moved = |storage: &Storage| {
-        let moved = storage.reader().read(|view| view.moved(BlockId(2)));
-        moved.unwrap()
-    };
+    let (_dir, mut storage) = state_after([stage("/f", 8, 4, &[1, 2]), move_replica(2, 1, 3), abandon(&[1])]);
+    let moved = |storage: &Storage| storage.read(|view| view.moved(BlockId(2)));
     assert_eq!(moved(&storage), Some(vec![ServerId(2), ServerId(3)]));
     assert_refused(
         &mut storage,
@@ -177,9 +157,7 @@ fn replicas_of_open_writes_can_be_moved() {
 
 #[test]
 fn only_allocated_blocks_without_a_record_are_discarded() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
-    for op in [
+    let (_dir, mut storage) = state_after([
         allocate("/f", 12, 4, &[1, 2]), // blocks 1 to 3
         finalize("/f", 2, 12),
         stage("/g", 8, 4, &[1, 2]),     // blocks 4 and 5
@@ -187,9 +165,7 @@ fn only_allocated_blocks_without_a_record_are_discarded() {
         move_replica(7, 1, 3),
         remove("/h", false),
         allocate("/i", 8, 4, &[1, 2]), // blocks 9 and 10, still open
-    ] {
-        apply_op(&mut storage, op).unwrap();
-    }
+    ]);
     let before = dump(&storage);
     let none = Ok(Outcome::OrphansDiscarded { blocks: 0 });
     for known in 1..=10 {
@@ -220,11 +196,7 @@ fn only_allocated_blocks_without_a_record_are_discarded() {
     );
     let orphaned = GarbageReason::Orphaned;
     assert_eq!(garbage(&storage), [(7, 1, orphaned, 90), (8, 1, orphaned, 90)]);
-    let discarded = storage
-        .reader()
-        .read(|view| view.garbage(BlockId(7)))
-        .unwrap()
-        .unwrap();
+    let discarded = storage.read(|view| view.garbage(BlockId(7))).unwrap();
     let holders: Vec<_> = discarded.run.placed(BlockId(7)).collect();
     assert_eq!(holders, [ServerId(1), ServerId(3)]);
     assert_eq!(
@@ -242,8 +214,7 @@ fn only_allocated_blocks_without_a_record_are_discarded() {
 
 #[test]
 fn an_allocation_never_reuses_a_discarded_block() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
+    let (_dir, mut storage) = state_after([]);
     // A DataServer of another cluster reports block numbers that this cluster has not used yet.
     let foreign = discard_orphans(&[(1, &[1]), (2, &[1])]);
     assert_eq!(

@@ -182,14 +182,7 @@ fn each_change_needs_the_documented_right() {
         ),
         (snapshot_of("s", Stamp::PRESENT), vec![("/", Right::Administer)]),
         (delete_snapshot("old"), vec![("/", Right::Administer)]),
-        (
-            Op::Client(ClientOp::SetRules {
-                target: target("/t"),
-                quota: None,
-                keeps_versions: Some(true),
-            }),
-            here(Right::Administer).into(),
-        ),
+        (keep_versions("/t", true), here(Right::Administer).into()),
         (
             Op::Client(ClientOp::SetReplicas {
                 target: target("/t/f"),
@@ -246,11 +239,7 @@ fn each_change_needs_the_documented_right() {
 fn no_path_leads_around_a_right() {
     let dir = tempfile::tempdir().unwrap();
     let mut storage = with_users(dir.path());
-    let keep = Op::Client(ClientOp::SetRules {
-        target: target("/"),
-        quota: None,
-        keeps_versions: Some(true),
-    });
+    let keep = keep_versions("/", true);
     apply_op(&mut storage, keep).unwrap();
     let b = find(&storage, "/b/d").unwrap().inode.0;
     let here = find(&storage, "/a").unwrap().inode.0;
@@ -261,13 +250,7 @@ fn no_path_leads_around_a_right() {
     ] {
         apply_op(&mut storage, op).unwrap();
     }
-    let create = |target| {
-        Op::Client(ClientOp::Create {
-            target,
-            kind: NewKind::File,
-            attributes: AttributeChange::default(),
-        })
-    };
+    let create = |target| create_at(target, NewKind::File);
     let tricks = vec![
         touch("/a/../b/x"),
         touch("/a/away/x"),

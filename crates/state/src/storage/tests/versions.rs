@@ -193,13 +193,7 @@ impl Bucket {
             );
             let read =
                 |view: &StateView<'_>| place_at(view, Demand::UNCHECKED, &file, Stamp(at), LastLink::Follow);
-            let read = self
-                .storage
-                .reader()
-                .read(read)
-                .unwrap()
-                .ok()
-                .and_then(|place| place.entry);
+            let read = self.storage.read(read).ok().and_then(|place| place.entry);
             assert_eq!(read.as_ref(), version.entry(), "{key}");
             let of_key = all.entry(key).or_default();
             assert_eq!(version.is_latest, of_key.is_empty());
@@ -272,15 +266,7 @@ fn a_deleted_version_goes_for_good_and_an_expired_one_stays_in_the_past() {
             bucket.apply(op);
         }
         let read = |view: &StateView<'_>| tree::entry_at(view, InodeId(2), "k", then);
-        assert_eq!(
-            bucket
-                .storage
-                .reader()
-                .read(read)
-                .unwrap()
-                .map(|entry| entry.size),
-            left
-        );
+        assert_eq!(bucket.storage.read(read).map(|entry| entry.size), left);
         assert_eq!(garbage(&bucket.storage).is_empty(), expired);
     }
 }

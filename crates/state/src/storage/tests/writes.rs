@@ -12,17 +12,13 @@ use crate::domain::tables::Tables;
 
 #[test]
 fn a_staged_allocation_writes_only_its_run_and_the_counters() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
-    for op in [
+    let (_dir, mut storage) = state_after([
         mkdir("/d"),
         touch("/d/empty"),
         allocate("/d/open", 8, 4, &[1, 2]),
         allocate("/d/full", 8, 4, &[1, 2]),
         finalize("/d/full", 5, 8),
-    ] {
-        apply_op(&mut storage, op).unwrap();
-    }
+    ]);
     for (name, inode, first) in [
         ("missing", 6, 5),
         ("empty", 7, 8),
@@ -66,19 +62,8 @@ fn a_staged_allocation_writes_only_its_run_and_the_counters() {
 
 #[test]
 fn a_staged_allocation_is_refused_for_an_invalid_path() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
-    apply_op(&mut storage, mkdir("/d")).unwrap();
-    apply_op(&mut storage, touch("/f")).unwrap();
-    let unplanned = Op::Client(ClientOp::Allocate {
-        before: 0,
-        target: target("/g"),
-        size: 1,
-        plan: None,
-        staged: true,
-        wishes: Default::default(),
-        block_checksums: Vec::new(),
-    });
+    let (_dir, mut storage) = state_after([mkdir("/d"), touch("/f")]);
+    let unplanned = Op::Client(allocation(target("/g"), 1, None, true));
     assert_refused(
         &mut storage,
         vec![
@@ -160,10 +145,7 @@ fn file(inode: u64, at: Stamp, size: u64, first: u64) -> Entry {
 
 #[test]
 fn finalizing_a_staged_write_creates_the_file_in_one_step() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
-    apply_op(&mut storage, mkdir("/d")).unwrap();
-    apply_op(&mut storage, stage("/d/f", 9, 4, &[1, 2])).unwrap();
+    let (_dir, mut storage) = state_after([mkdir("/d"), stage("/d/f", 9, 4, &[1, 2])]);
     assert_eq!(paths(&storage), ["/d"]);
     let before = dump(&storage);
     let answer = apply(&mut storage, &[at(7_000, finalize_staged("/d/f", 3, 9, 1))]);
@@ -195,16 +177,12 @@ fn finalizing_a_staged_write_creates_the_file_in_one_step() {
 
 #[test]
 fn finalizing_a_staged_write_replaces_the_file_in_one_step() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
-    for op in [
+    let (_dir, mut storage) = state_after([
         mkdir("/d"),
         allocate("/d/f", 12, 4, &[1, 2]),
         finalize("/d/f", 3, 12),
         stage("/d/f", 5, 4, &[2, 3]),
-    ] {
-        apply_op(&mut storage, op).unwrap();
-    }
+    ]);
     let old = find(&storage, "/d/f").unwrap();
     assert_eq!((old.inode, old.size), (InodeId(3), 12), "readable until then");
     apply(&mut storage, &[at(7_000, finalize_staged("/d/f", 4, 5, 4))])
@@ -232,10 +210,7 @@ fn finalizing_a_staged_write_replaces_the_file_in_one_step() {
 
 #[test]
 fn a_staged_write_can_be_finalized_shorter_than_allocated() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
-    apply_op(&mut storage, stage("/f", 12, 4, &[1, 2, 3])).unwrap();
-    apply_op(&mut storage, stage("/g", 12, 4, &[1, 2, 3])).unwrap();
+    let (_dir, mut storage) = state_after([stage("/f", 12, 4, &[1, 2, 3]), stage("/g", 12, 4, &[1, 2, 3])]);
     apply(&mut storage, &[at(7_000, finalize_staged("/f", 2, 4, 1))]);
     assert_eq!(run_at(&storage, 1).unwrap().run.count, 1);
     apply(&mut storage, &[at(8_000, finalize_staged("/g", 3, 0, 4))]);
@@ -257,9 +232,7 @@ fn a_staged_write_can_be_finalized_shorter_than_allocated() {
 
 #[test]
 fn finalizing_a_staged_write_is_refused_if_a_parameter_does_not_match() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
-    for op in [
+    let (_dir, mut storage) = state_after([
         mkdir("/d"),                         // inode 2
         stage("/d/f", 8, 4, &[1, 2]),        // inode 3, blocks 1 and 2
         stage("/d/g", 8, 4, &[1, 2]),        // inode 4, blocks 3 and 4
@@ -269,9 +242,7 @@ fn finalizing_a_staged_write_is_refused_if_a_parameter_does_not_match() {
         mkdir("/d/dir"),      // inode 7
         mkdir("/other"),      // inode 8
         touch("/d/existing"), // inode 9
-    ] {
-        apply_op(&mut storage, op).unwrap();
-    }
+    ]);
     assert_refused(
         &mut storage,
         vec![
@@ -359,8 +330,7 @@ fn finalizing_a_staged_write_is_refused_if_a_parameter_does_not_match() {
 
 #[test]
 fn staged_writes_respect_the_maximum_size_of_all_files() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
+    let (_dir, mut storage) = state_after([]);
     let huge = i64::MAX as u64;
     for op in [
         allocate("/a", huge, huge, &[1, 2]),
@@ -385,12 +355,12 @@ fn staged_writes_respect_the_maximum_size_of_all_files() {
 
 #[test]
 fn a_staged_write_can_be_finalized_only_once() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
-    apply_op(&mut storage, stage("/f", 8, 4, &[1, 2])).unwrap();
-    apply_op(&mut storage, stage("/g", 8, 4, &[1, 2])).unwrap();
-    apply_op(&mut storage, finalize_staged("/f", 2, 8, 1)).unwrap();
-    apply_op(&mut storage, finalize_staged("/g", 3, 0, 3)).unwrap();
+    let (_dir, mut storage) = state_after([
+        stage("/f", 8, 4, &[1, 2]),
+        stage("/g", 8, 4, &[1, 2]),
+        finalize_staged("/f", 2, 8, 1),
+        finalize_staged("/g", 3, 0, 3),
+    ]);
     assert_refused(
         &mut storage,
         vec![
@@ -410,8 +380,7 @@ fn a_staged_write_can_be_finalized_only_once() {
 
 #[test]
 fn a_repeated_staged_finalize_does_not_undo_a_later_write() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
+    let (_dir, mut storage) = state_after([]);
     let ask = with_id("stage", 1, stage("/f", 8, 4, &[1, 2]));
     let end = with_id("end", 2, finalize_staged("/f", 2, 8, 1));
     let first = apply(&mut storage, &[ask.clone(), end.clone()]);
@@ -428,15 +397,11 @@ fn a_repeated_staged_finalize_does_not_undo_a_later_write() {
 
 #[test]
 fn a_staged_write_ends_with_its_directory() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
-    for op in [
+    let (_dir, mut storage) = state_after([
         mkdir("/d"),
         stage("/d/f", 8, 4, &[1, 2]), // inode 3
         remove("/d", false),          // empty: a staged file is not in it yet
-    ] {
-        apply_op(&mut storage, op).unwrap();
-    }
+    ]);
     let finish = || finalize_staged("/d/f", 3, 8, 1);
     assert_refused(&mut storage, vec![(finish(), NotFound, "not found: /d/f")]);
     apply_op(&mut storage, touch("/d")).unwrap();
@@ -473,16 +438,12 @@ fn a_staged_write_ends_with_its_directory() {
 
 #[test]
 fn the_staged_write_that_is_finalized_last_replaces_the_other() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
-    for op in [
+    let (_dir, mut storage) = state_after([
         stage("/f", 4, 4, &[1, 2]),     // inode 2, block 1
         stage("/f", 8, 4, &[1, 2]),     // inode 3, blocks 2 and 3
         finalize_staged("/f", 3, 8, 2), //
         finalize_staged("/f", 2, 4, 1), //
-    ] {
-        apply_op(&mut storage, op).unwrap();
-    }
+    ]);
     let found = find(&storage, "/f").unwrap();
     assert_eq!((found.inode, found.size), (InodeId(2), 4));
     apply_op(&mut storage, restore("/f", "/other")).unwrap();
@@ -491,15 +452,11 @@ fn the_staged_write_that_is_finalized_last_replaces_the_other() {
 
 #[test]
 fn staged_and_plain_writes_of_one_file_are_independent() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
-    for op in [
+    let (_dir, mut storage) = state_after([
         stage("/f", 4, 4, &[1, 2]),    // inode 2, block 1
         allocate("/f", 8, 4, &[1, 2]), // inode 3, blocks 2 and 3
         finalize_staged("/f", 2, 4, 1),
-    ] {
-        apply_op(&mut storage, op).unwrap();
-    }
+    ]);
     assert_eq!(
         run_at(&storage, 2),
         None,
@@ -534,8 +491,7 @@ fn staged_and_plain_writes_of_one_file_are_independent() {
 
 #[test]
 fn a_plain_write_is_open_until_it_is_finalized() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
+    let (_dir, mut storage) = state_after([]);
     let state = |storage: &Storage, first| run_at(storage, first).unwrap().write;
     let open = |since_ms, size| {
         WriteState::Open(OpenWrite {
@@ -579,10 +535,7 @@ fn content(storage: &Storage, raw: &str) -> Option<u64> {
 
 #[test]
 fn an_allocation_without_finalize_does_not_change_the_file() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
-    apply_op(&mut storage, allocate("/f", 12, 4, &[1, 2])).unwrap();
-    apply_op(&mut storage, finalize("/f", 2, 12)).unwrap();
+    let (_dir, mut storage) = state_after([allocate("/f", 12, 4, &[1, 2]), finalize("/f", 2, 12)]);
     let (root, before) = (find(&storage, "/"), find(&storage, "/f"));
     let (inode, first) = allocated(apply_op(&mut storage, allocate("/f", 5, 4, &[1, 2])));
     assert_eq!((inode, first), (2, 4), "the same inode");
@@ -640,8 +593,7 @@ fn a_write_gets_its_own_blocks_when_other_clients_allocate_too() {
 
 #[test]
 fn a_shorter_finalize_uses_the_newest_allocation_with_enough_room() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
+    let (_dir, mut storage) = state_after([]);
     for size in [8, 12, 5] {
         apply_op(&mut storage, allocate("/f", size, 4, &[1, 2])).unwrap(); // blocks 1, 3 and 6
     }
@@ -655,8 +607,7 @@ fn a_shorter_finalize_uses_the_newest_allocation_with_enough_room() {
 
 #[test]
 fn the_number_of_open_allocations_of_a_file_is_bounded() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
+    let (_dir, mut storage) = state_after([]);
     for size in 1..=8 {
         apply_op(&mut storage, allocate("/f", size, 4, &[1, 2])).unwrap();
     }

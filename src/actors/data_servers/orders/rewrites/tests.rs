@@ -1,7 +1,8 @@
 //! Tests for which files a rewrite is ordered, and how often.
 
-use minfs_state::domain::command::{AllocationPlan, AttributeChange, ClientOp, Condition, Op, Outcome, Part};
+use minfs_state::domain::command::{AttributeChange, ClientOp, Condition, Op, Outcome, Part};
 use minfs_state::domain::state::Checksums;
+use minfs_state::storage::testing::plan_of;
 
 use super::*;
 use crate::testing::{TestState, allocate, finalize, register_data_server, target};
@@ -36,12 +37,7 @@ impl Leader {
     /// `times` times.
     fn repeat(&self, path: &str, blocks: u64, block_size: u64, times: usize) {
         let (part, size) = (format!("{path}.part"), blocks * block_size - 1);
-        let plan = AllocationPlan {
-            block_size,
-            replication: 1,
-            servers: vec![ServerId(1)],
-            scheme: None,
-        };
+        let plan = plan_of(block_size, 1, &[1]);
         let Ok(Outcome::Allocated { inode, .. }) = self.state.apply(allocate(&part, size, Some(plan))) else {
             panic!("{part} is not allocated")
         };

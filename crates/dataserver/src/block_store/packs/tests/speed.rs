@@ -1,4 +1,5 @@
-//! Compares the speed of packed blocks with that of separate block files. It asserts nothing.
+//! Compares the speed of packed blocks with that of separate block files. A small packed block must take less
+//! CPU time. The rates depend on the disk, so they have no limit.
 //!
 //! `cargo test --release -p minfs-dataserver -- --ignored --nocapture packs_beside_files`
 
@@ -67,8 +68,12 @@ async fn packs_beside_files() {
         }
         let [packs, files] = measured.map(|mut runs| {
             runs.sort_by(|a, b| a.0.total_cmp(&b.0));
-            format!("{:>7.0} {:>6.0} µs", runs[2].0, runs[2].1)
+            runs[2]
         });
-        println!("{size:>4} KiB {packs}   {files}");
+        let shown = |(rate, cpu): (f64, f64)| format!("{rate:>7.0} {cpu:>6.0} µs");
+        println!("{size:>4} KiB {}   {}", shown(packs), shown(files));
+        if size <= 20 {
+            assert!(packs.1 < files.1, "packs save no CPU time at {size} KiB");
+        }
     }
 }

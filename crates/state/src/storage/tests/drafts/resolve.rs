@@ -193,15 +193,7 @@ impl Paths<'_> {
                 size,
                 plan,
                 staged,
-            } => ClientOp::Allocate {
-                before: 0,
-                target: self.target(&at),
-                size,
-                plan,
-                staged,
-                wishes: Default::default(),
-                block_checksums: Vec::new(),
-            },
+            } => allocation(self.target(&at), size, plan, staged),
             Draft::Finalize {
                 at,
                 staged,
@@ -320,22 +312,9 @@ impl Paths<'_> {
     }
 
     fn write(&self, target: Target, size: u64) -> Vec<ClientOp> {
-        let plan = AllocationPlan {
-            block_size: 8,
-            replication: 2,
-            servers: vec![ServerId(1), ServerId(2)],
-            scheme: None,
-        };
+        let plan = plan_of(8, 2, &[1, 2]);
         let (inode, first) = (self.model.present.next_inode, self.model.present.next_block);
-        let allocate = ClientOp::Allocate {
-            before: 0,
-            target: target.clone(),
-            size: size.max(1),
-            plan: Some(plan),
-            staged: true,
-            wishes: Default::default(),
-            block_checksums: Vec::new(),
-        };
+        let allocate = allocation(target.clone(), size.max(1), Some(plan), true);
         let finalize = ClientOp::Finalize {
             target,
             inode: InodeId(inode),

@@ -6,7 +6,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
-use crate::domain::command::{AllocationPlan, LeaseOp, Source, Write, WriteRange};
+use crate::domain::command::{LeaseOp, Source, Write, WriteRange};
 use crate::domain::formats::{WITH_BOOKINGS, WITH_SOFT_RECALLS};
 use crate::domain::mounts::claims::Leases;
 use crate::domain::state::Totals;
@@ -53,11 +53,7 @@ fn cluster(format: u32) -> (Rig, Vec<Mount>) {
     }
     for (path, Room { bytes, files }) in QUOTAS {
         let (bytes, files) = (Some(bytes), Some(files));
-        rig.ok(ClientOp::SetRules {
-            target: target(path),
-            quota: Some(Quota { bytes, files }),
-            keeps_versions: None,
-        });
+        rig.ok(set_quota(path, bytes, files));
     }
     let mounts = ["/q/a", "/q/inner/b", "/q/inner/c"].map(|path| {
         let session = rig.open_session();
@@ -140,27 +136,12 @@ impl Mount {
             Source::Content(CONTENT[..bytes].into()),
         );
         let write = Write {
-            file: Handle { target, inode },
-            truncate: None,
             ranges: vec![WriteRange {
                 offset: Some(0),
                 source,
             }],
-            extend_to: 0,
-            amends: false,
-            is_same_save: false,
-            compacts: false,
-            clears_setuid: false,
-            expected: Vec::new(),
-            plan: Some(AllocationPlan {
-                block_size: 1 << 20,
-                replication: 2,
-                servers: [1, 2].map(ServerId).into(),
-                scheme: None,
-            }),
-            block_checksums: Vec::new(),
-            content_crc32c: None,
-            expected_size: None,
+            plan: Some(plan_of(1 << 20, 2, &[1, 2])),
+            ..empty_write(Handle { target, inode })
         };
         self.returned(rig, ClientOp::Write(Box::new(write)));
         true

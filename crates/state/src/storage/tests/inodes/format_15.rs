@@ -143,14 +143,7 @@ fn only_a_file_that_never_had_a_name_gets_one_again() {
     for op in [mkdir("/q"), mkdir("/full"), quota("/q", 9)] {
         rig.ok(op);
     }
-    rig.ok(Op::Client(ClientOp::SetRules {
-        target: target("/full"),
-        quota: Some(Quota {
-            bytes: None,
-            files: Some(0),
-        }),
-        keeps_versions: None,
-    }));
+    rig.ok(set_quota("/full", None, Some(0)));
     let [named, dropped] = [(); 2].map(|()| rig.create_unnamed(session, "/q/#"));
     assert!(find(&rig.storage, "/q/#").is_none());
     assert_eq!(
@@ -182,14 +175,7 @@ fn a_rename_with_a_whiteout_happens_whole_or_not_at_all() {
     for op in [mkdir("/q"), touch("/q/f")] {
         rig.ok(op);
     }
-    rig.ok(Op::Client(ClientOp::SetRules {
-        target: target("/q"),
-        quota: Some(Quota {
-            bytes: None,
-            files: Some(1),
-        }),
-        keeps_versions: None,
-    }));
+    rig.ok(set_quota("/q", None, Some(1)));
     let file = rig.handle("/q/f");
     let to = |to| {
         mount(MountOp::RenameWhiteout {
@@ -268,12 +254,7 @@ fn a_lock_ends_with_the_right_to_take_it() {
             assert_eq!(rig.step(of_anna, take(n)), Ok(Outcome::Changed));
         }
         rig.subject = Subject::Anyone;
-        let has_met = |rig: &Rig| {
-            rig.storage
-                .reader()
-                .read(|view| has_met_lock_of(view, other, of_anna))
-                .unwrap()
-        };
+        let has_met = |rig: &Rig| rig.storage.read(|view| has_met_lock_of(view, other, of_anna));
         rig.ok(loss);
         assert_eq!(
             (rig.step(other, take(0)), has_met(&rig)),
@@ -325,12 +306,7 @@ fn the_new_fields_and_commands_do_not_change() {
         "{BUMP}"
     );
     // 4 deleted { 1 path, 4 is_linkable }
-    let names = rig
-        .storage
-        .reader()
-        .read(|view| view.names(file.inode))
-        .unwrap()
-        .unwrap();
+    let names = rig.storage.read(|view| view.names(file.inode)).unwrap();
     assert!(
         codec::encode_names(&names).ends_with(b"\x22\x06\x0a\x02/f\x20\x01"),
         "{BUMP}"

@@ -113,7 +113,7 @@ fn leased_by(holder: &str, mode: Mode, format: u32) -> (Rig, SessionId) {
 /// Apply decides it: a lease can be taken between any earlier look and the change.
 #[test]
 fn a_user_loses_a_right_only_while_it_has_no_write_lease_there() {
-    let anna = |rig: &Rig| rig.storage.reader().read(|view| view.user("anna")).unwrap();
+    let anna = |rig: &Rig| rig.storage.read(|view| view.user("anna"));
     for (op, is_at_stake) in [
         (revoke("/a"), true),
         (revoke("/a/b"), true),

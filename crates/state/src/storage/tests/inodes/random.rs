@@ -116,27 +116,14 @@ impl Model {
             (10, Some(file)) => {
                 let size = u64::from(number % 20);
                 let write = Write {
-                    file: file.handle.clone(),
                     truncate: Some(size),
                     ranges: vec![WriteRange {
                         offset: None,
                         source: Source::Content("ab".into()),
                     }],
-                    extend_to: 0,
                     amends: !number.is_multiple_of(3),
-                    compacts: false,
-                    clears_setuid: false,
-                    is_same_save: false,
-                    expected: Vec::new(),
-                    plan: Some(AllocationPlan {
-                        block_size: 8,
-                        replication: 1,
-                        servers: vec![ServerId(1)],
-                        scheme: None,
-                    }),
-                    block_checksums: Vec::new(),
-                    content_crc32c: None,
-                    expected_size: None,
+                    plan: Some(plan_of(8, 1, &[1])),
+                    ..empty_write(file.handle.clone())
                 };
                 let written = rig.step(session, ClientOp::Write(Box::new(write)).into());
                 match written.map_err(reason_of) {

@@ -62,24 +62,12 @@ fn write(file: &Handle, content: Option<&'static str>, amends: bool, is_same_sav
         source: Source::Content(content.into()),
     };
     Op::Client(ClientOp::Write(Box::new(Write {
-        file: file.clone(),
         truncate: content.is_none().then_some(0),
         ranges: Vec::from_iter(content.map(range)),
-        extend_to: 0,
         amends,
         is_same_save,
-        compacts: false,
-        clears_setuid: false,
-        expected: Vec::new(),
-        plan: Some(AllocationPlan {
-            block_size: 8,
-            replication: 2,
-            servers: [1, 2].map(ServerId).into(),
-            scheme: None,
-        }),
-        block_checksums: Vec::new(),
-        content_crc32c: None,
-        expected_size: None,
+        plan: Some(plan_of(8, 2, &[1, 2])),
+        ..empty_write(file.clone())
     })))
 }
 
@@ -101,7 +89,7 @@ impl Rig {
             let access = Access::of(view, &self.subject, self.now)?.unwrap();
             place_at(view, access.to(Right::Read), &target(raw), at, LastLink::Follow)
         };
-        let place = self.storage.reader().read(read).unwrap().map_err(reason_of)?;
+        let place = self.storage.read(read).map_err(reason_of)?;
         Ok(place.entry.unwrap().size)
     }
 
@@ -118,7 +106,7 @@ impl Rig {
             }
             Ok(all)
         };
-        self.storage.reader().read(read).unwrap()
+        self.storage.read(read)
     }
 
     /// A bucket whose versions are locked for a day.
@@ -532,14 +520,7 @@ fn a_setgid_directory_gives_its_group_and_a_renamed_one_its_time() {
     let moved = rig.all([rename("/b/d", "/b/live", Replace::No)]);
     rig.all([rename("/b", "/c", Replace::No)]);
     let inner = rig.entry("/c/live/e").inode;
-    assert_eq!(
-        rig.storage
-            .reader()
-            .read(|view| arrival(view, inner))
-            .unwrap()
-            .arrived,
-        moved
-    );
+    assert_eq!(rig.storage.read(|view| arrival(view, inner)).arrived, moved);
 }
 
 #[test]

@@ -404,9 +404,7 @@ fn holes_are_the_bytes_that_no_extent_has() {
         let file = mount.file("/f");
         mount
             .storage
-            .reader()
             .read(|view| crate::domain::content::holes::holes(view, &file))
-            .unwrap()
     };
     mount.write_at("/f", 0, inline(&[1; 100])).unwrap();
     assert_eq!(holes(&mount), 0);

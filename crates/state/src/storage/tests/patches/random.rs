@@ -93,7 +93,7 @@ impl Model {
     fn file_at(&self, raw: &str, at: Stamp) -> Entry {
         let find =
             |view: &StateView<'_>| tree::find(view, Demand::UNCHECKED, &target(raw), at, LastLink::Keep);
-        self.mount.storage.reader().read(find).unwrap().unwrap().unwrap()
+        self.mount.storage.read(find).unwrap().unwrap()
     }
 
     /// The source of a range, and its bytes.

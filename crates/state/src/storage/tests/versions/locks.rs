@@ -147,12 +147,7 @@ impl World {
             let entry = version
                 .entry()
                 .filter(|entry| entry.is_file() && entry.size > 0)?;
-            let runs = self
-                .bucket
-                .storage
-                .reader()
-                .read(|view| runs_of_file(view, entry))
-                .unwrap();
+            let runs = self.bucket.storage.read(|view| runs_of_file(view, entry));
             let blocks = runs.iter().flat_map(|used| used.run.blocks()).collect();
             let substance = (
                 entry.size,
@@ -238,27 +233,14 @@ impl World {
                 atime: None,
             }),
             _ => ClientOp::Write(Box::new(Write {
-                file,
                 truncate: self.pick(&[None, None, Some(0), Some(1)]),
                 ranges: vec![WriteRange {
                     offset: Some(0),
                     source: Source::Content("x".into()),
                 }],
-                extend_to: 0,
                 amends: self.random.random_bool(0.7),
-                compacts: false,
-                clears_setuid: false,
-                is_same_save: false,
-                expected: Vec::new(),
-                plan: Some(AllocationPlan {
-                    block_size: 8,
-                    replication: 2,
-                    servers: [1, 2].map(ServerId).into(),
-                    scheme: None,
-                }),
-                block_checksums: Vec::new(),
-                content_crc32c: None,
-                expected_size: None,
+                plan: Some(plan_of(8, 2, &[1, 2])),
+                ..empty_write(file)
             })),
         };
         self.session.1 += 1;

@@ -1,4 +1,4 @@
-//! Plans of FSCK for single cases. [`random`] checks plans for random clusters, [`large`] measures a large cluster.
+//! Plans of FSCK for single cases. [`random`] checks plans for random clusters.
 
 use std::time::Duration;
 
@@ -10,7 +10,6 @@ use crate::domain::state::{BlockRun, OpenWrite, UsedRun};
 use crate::domain::upkeep::replica_map::testing::{down, holds, ids, run, silent};
 use crate::domain::upkeep::slices::RunPart;
 
-mod large;
 mod random;
 
 const SETTINGS: FsckSettings = FsckSettings {
