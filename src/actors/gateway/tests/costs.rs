@@ -1,5 +1,6 @@
 //! Large answers come in pages, and one user leaves room for the others.
 
+use futures::StreamExt;
 use minfs_proto::v1::file_system_client::FileSystemClient;
 use minfs_proto::v1::operation::Operation;
 use minfs_proto::v1::{self, ChangeRequest};
@@ -28,6 +29,36 @@ async fn change(files: &mut FileSystemClient<Channel>, operations: impl Iterator
         atomic: true,
     };
     files.change(request).await.unwrap();
+}
+
+#[actix::test]
+async fn empty_pages_of_a_listing_do_not_come_in_bursts() {
+    let rig = Rig::leading().await;
+    let mut files = FileSystemClient::new(rig.channel.clone());
+    change(&mut files, [fat("/old")].into_iter()).await;
+    let stat = v1::StatRequest {
+        target: Some("/old".into()),
+        ..Default::default()
+    };
+    let at = files.stat(stat).await.unwrap().into_inner().version;
+    let create = |number| {
+        Operation::Create(v1::Create {
+            target: Some(format!("/{number}").as_str().into()),
+            ..Default::default()
+        })
+    };
+    change(&mut files, (0..200).map(create)).await;
+
+    // Each page examines one name. The client shares the server's thread, so it reads whenever the server yields.
+    let list = v1::ListRequest {
+        target: Some("/".into()),
+        at,
+        limit: 1,
+        ..Default::default()
+    };
+    let pages = files.list(list).await.unwrap().into_inner();
+    let bursts: Vec<_> = pages.ready_chunks(200).map(|burst| burst.len()).collect().await;
+    assert!(bursts.len() > 20, "{bursts:?}");
 }
 
 #[actix::test]
