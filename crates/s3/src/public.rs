@@ -222,7 +222,7 @@ impl Bucket {
     /// Lists the permissions that the bucket's policy and ACL give to everybody. `Deny` statements are not considered,
     /// and may revoke some of them.
     pub fn openings(&self) -> Vec<Opening> {
-        let (name, policy) = (self.name(), self.policy());
+        let name = self.name();
         let gives = |action| self.access.bucket_gives(None, action);
         let by_acl = Public {
             read: false,
@@ -230,15 +230,7 @@ impl Bucket {
             write: gives(Action::PutObject),
         };
         let mut openings = vec![(name.to_owned(), by_acl, false)];
-        let statements = self
-            .access
-            .policy
-            .statements
-            .iter()
-            .zip(list_of(&policy["Statement"]));
-        for (statement, json) in
-            statements.filter(|(it, _)| it.is_for_everybody() && !self.access.is_restricted)
-        {
+        for (statement, json) in self.open_statements() {
             let all = [Value::from("*")];
             for resource in json
                 .get("Resource")
@@ -272,20 +264,13 @@ impl Bucket {
         if gives(Action::ListBucket) || gives(Action::PutObject) {
             return Some("the ACL of the bucket".to_owned());
         }
-        let (policy, place) = (self.policy(), format!("{}/{folder}", self.name()));
+        let place = format!("{}/{folder}", self.name());
         let lists = [
             Action::ListBucket,
             Action::ListBucketVersions,
             Action::ListBucketMultipartUploads,
         ];
-        let both = self
-            .access
-            .policy
-            .statements
-            .iter()
-            .zip(list_of(&policy["Statement"]));
-        let mut open = both.filter(|(it, _)| it.is_for_everybody() && !self.access.is_restricted);
-        open.find_map(|(statement, json)| {
+        self.open_statements().find_map(|(statement, json)| {
             let texts = |at: &str| {
                 let values = list_of(json.pointer(at).unwrap_or(&Value::Null)).iter();
                 values.map(|value| value.as_str().unwrap_or("*"))
@@ -307,18 +292,22 @@ impl Bucket {
         policy.unwrap_or_else(|| json!({"Version": VERSION, "Statement": []}))
     }
 
+    /// Returns each statement of the policy, both parsed and as JSON.
+    fn all_statements(&self) -> impl Iterator<Item = (&Statement, Value)> {
+        let json = list_of(&self.policy()["Statement"]).to_vec();
+        self.access.policy.statements.iter().zip(json)
+    }
+
+    /// Returns the statements that allow something to everybody, unless a public access block suspends them.
+    fn open_statements(&self) -> impl Iterator<Item = (&Statement, Value)> {
+        self.all_statements()
+            .filter(|(it, _)| it.is_for_everybody() && !self.access.is_restricted)
+    }
+
     /// Splits the policy into the statements that allow something to everybody, and all other statements.
     fn statements(&self) -> (Vec<Value>, Vec<Value>) {
-        let policy = self.policy();
-        let both = self
-            .access
-            .policy
-            .statements
-            .iter()
-            .zip(list_of(&policy["Statement"]));
-        let (open, other): (Vec<_>, Vec<_>) =
-            both.partition(|(statement, _)| Statement::is_for_everybody(statement));
-        let json = |some: Vec<(_, &Value)>| some.into_iter().map(|(_, json)| json.clone()).collect();
+        let (open, other) = self.all_statements().partition(|(it, _)| it.is_for_everybody());
+        let json = |some: Vec<(_, Value)>| some.into_iter().map(|(_, json)| json).collect();
         (json(open), json(other))
     }
 

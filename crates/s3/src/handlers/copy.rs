@@ -39,12 +39,13 @@ async fn source(
     source: &CopySource,
     headers: &HeaderMap,
     customer_key: Option<CustomerKey>,
-    what: Find,
 ) -> S3Result<(ByPolicy, Object, Option<String>)> {
     let (bucket, key, version) = source_of(source)?;
     let key = authorizer.meant_key(bucket, key.to_owned()).await?;
     let in_bucket = authorizer.in_source(bucket).await?;
-    let mut found = in_bucket.object(&[Action::GetObject], &key, version, what).await;
+    let mut found = in_bucket
+        .object(&[Action::GetObject], &key, version, Find::Content)
+        .await;
     // Some clients write a space in the header as `+`, and others mean a plus sign by it.
     let is_missing = found
         .as_ref()
@@ -56,7 +57,9 @@ async fn source(
         let key = authorizer
             .meant_key(bucket, source_of(&with_spaces)?.1.to_owned())
             .await?;
-        found = in_bucket.object(&[Action::GetObject], &key, version, what).await;
+        found = in_bucket
+            .object(&[Action::GetObject], &key, version, Find::Content)
+            .await;
     }
     let (call, mut object) = match found {
         // A read of a delete marker fails with `MethodNotAllowed`. That error would mislead here, because the HTTP
@@ -149,18 +152,10 @@ pub(crate) async fn copy_object(
         .clone()
         .filter(|_| directive == Some(MetadataDirective::REPLACE));
     let (call, sent, lock) = new_object(&authorizer, bucket, key, &request.headers, metadata).await?;
-    let (of_copy, of_source) = (
-        key_to_write(&call, bucket, &request.headers).await?,
-        key_of_source(&call, &request.headers)?,
-    );
-    let (to_read, source, copy_source_version_id) = source(
-        &authorizer,
-        &input.copy_source,
-        &request.headers,
-        of_source,
-        Find::Content,
-    )
-    .await?;
+    let of_copy = key_to_write(&call, bucket, &request.headers).await?;
+    let of_source = key_of_source(&call, &request.headers)?;
+    let (to_read, source, copy_source_version_id) =
+        source(&authorizer, &input.copy_source, &request.headers, of_source).await?;
     let expected = expected_by(&request.headers);
     let attributes = attributes_of_copy(&input, sent, &source)?;
     let algorithm = input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str);
@@ -205,18 +200,10 @@ pub(crate) async fn upload_part_copy(
     let call = authorizer
         .allow(Action::PutObject, &input.bucket, Some(&input.key))
         .await?;
-    let (of_copy, of_source) = (
-        key_to_write(&call, &input.bucket, &request.headers).await?,
-        key_of_source(&call, &request.headers)?,
-    );
-    let (to_read, source, copy_source_version_id) = source(
-        &authorizer,
-        &input.copy_source,
-        &request.headers,
-        of_source,
-        Find::Content,
-    )
-    .await?;
+    let of_copy = key_to_write(&call, &input.bucket, &request.headers).await?;
+    let of_source = key_of_source(&call, &request.headers)?;
+    let (to_read, source, copy_source_version_id) =
+        source(&authorizer, &input.copy_source, &request.headers, of_source).await?;
     let size = source.size();
     let range = match &input.copy_source_range {
         None => 0..size,

@@ -37,6 +37,21 @@ fn position_of(token: &str) -> S3Result<Position> {
     }
 }
 
+/// Returns the parameters for the first page of a listing of objects or versions.
+pub(super) fn page_of(
+    prefix: Option<String>,
+    delimiter: Option<String>,
+    max_keys: Option<i32>,
+) -> S3Result<ListParameters> {
+    Ok(ListParameters {
+        prefix: prefix.unwrap_or_default(),
+        delimiter: delimiter.unwrap_or_default(),
+        limit: limit(max_keys)?,
+        time_limit: Some(list::TIME_LIMIT),
+        ..ListParameters::default()
+    })
+}
+
 /// One page of a listing: its objects, its common prefixes, and the position of the next page.
 struct ListedPage {
     objects: Vec<Object>,
@@ -108,13 +123,7 @@ pub(crate) async fn list_objects(
 ) -> S3Result<S3Response<ListObjectsOutput>> {
     let input = request.input;
     let encoding = Encoding::new(input.encoding_type.as_ref())?;
-    let mut wanted = ListParameters {
-        prefix: input.prefix.clone().unwrap_or_default(),
-        delimiter: input.delimiter.clone().unwrap_or_default(),
-        limit: limit(input.max_keys)?,
-        time_limit: Some(list::TIME_LIMIT),
-        ..ListParameters::default()
-    };
+    let mut wanted = page_of(input.prefix, input.delimiter.clone(), input.max_keys)?;
     wanted.begin_behind(key_of_marker(input.marker.as_ref()).as_ref());
     let listed = listed(call, &input.bucket, &wanted, encoding, true, None).await?;
     Ok(S3Response::new(ListObjectsOutput {
@@ -142,13 +151,7 @@ pub(crate) async fn list_objects_v2(
     let input = request.input;
     let call = &authorizer.allow(Action::ListBucket, &input.bucket, None).await?;
     let encoding = Encoding::new(input.encoding_type.as_ref())?;
-    let mut wanted = ListParameters {
-        prefix: input.prefix.clone().unwrap_or_default(),
-        delimiter: input.delimiter.clone().unwrap_or_default(),
-        limit: limit(input.max_keys)?,
-        time_limit: Some(list::TIME_LIMIT),
-        ..ListParameters::default()
-    };
+    let mut wanted = page_of(input.prefix, input.delimiter.clone(), input.max_keys)?;
     let token = input.continuation_token.as_ref();
     match token.filter(|token| !token.is_empty()) {
         Some(token) => wanted.after = position_of(token)?,

@@ -201,12 +201,12 @@ async fn lockable(
     actions: &[Action],
     bucket: &str,
     key: &str,
-    version: Option<&str>,
+    version: Option<String>,
 ) -> S3Result<(Call, Object)> {
     let (call, object) = authorizer
         .in_bucket(bucket)
         .await?
-        .object(actions, key, version, Find::Attributes)
+        .object(actions, key, version.as_deref(), Find::Attributes)
         .await?;
     lock::check_enabled(&call.session, bucket).await?;
     Ok((call, object))
@@ -216,20 +216,9 @@ pub(crate) async fn get_object_retention(
     authorizer: Authorizer,
     request: S3Request<GetObjectRetentionInput>,
 ) -> S3Result<S3Response<GetObjectRetentionOutput>> {
-    let GetObjectRetentionInput {
-        bucket,
-        key,
-        version_id,
-        ..
-    } = &request.input;
-    let (_, object) = lockable(
-        &authorizer,
-        &[Action::GetObjectRetention],
-        bucket,
-        key,
-        version_id.as_deref(),
-    )
-    .await?;
+    let input = request.input;
+    let actions = &[Action::GetObjectRetention];
+    let (_, object) = lockable(&authorizer, actions, &input.bucket, &input.key, input.version_id).await?;
     let (mode, until) = retention_of(&object).ok_or_else(|| never_locked("retention"))?;
     Ok(S3Response::new(GetObjectRetentionOutput {
         retention: Some(ObjectLockRetention {
@@ -262,27 +251,12 @@ pub(crate) async fn put_object_retention(
     };
     let bypasses = is_true(&request.headers, BYPASS);
     let actions = &[Action::PutObjectRetention, Action::BypassGovernanceRetention][..=usize::from(bypasses)];
-    let (call, object) = lockable(
-        &authorizer,
-        actions,
-        input.bucket.as_str(),
-        input.key.as_str(),
-        input.version_id.as_deref(),
-    )
-    .await?;
+    let (call, object) = lockable(&authorizer, actions, &input.bucket, &input.key, input.version_id).await?;
     let lock = Lock {
         retention: Some(retention),
         legal_hold: None,
     };
-    lock::change(
-        &call.session,
-        input.bucket.as_str(),
-        input.key.as_str(),
-        &object,
-        lock,
-        bypasses,
-    )
-    .await?;
+    lock::change(&call.session, &input.bucket, &input.key, &object, lock, bypasses).await?;
     Ok(S3Response::new(PutObjectRetentionOutput::default()))
 }
 
@@ -290,20 +264,9 @@ pub(crate) async fn get_object_legal_hold(
     authorizer: Authorizer,
     request: S3Request<GetObjectLegalHoldInput>,
 ) -> S3Result<S3Response<GetObjectLegalHoldOutput>> {
-    let GetObjectLegalHoldInput {
-        bucket,
-        key,
-        version_id,
-        ..
-    } = &request.input;
-    let (_, object) = lockable(
-        &authorizer,
-        &[Action::GetObjectLegalHold],
-        bucket,
-        key,
-        version_id.as_deref(),
-    )
-    .await?;
+    let input = request.input;
+    let actions = &[Action::GetObjectLegalHold];
+    let (_, object) = lockable(&authorizer, actions, &input.bucket, &input.key, input.version_id).await?;
     let is_on = object.node.object_lock.and_then(|lock| lock.legal_hold);
     let status = status_of(is_on.ok_or_else(|| never_locked("legal hold"))?);
     Ok(S3Response::new(GetObjectLegalHoldOutput {
@@ -323,26 +286,12 @@ pub(crate) async fn put_object_legal_hold(
         .and_then(|hold| hold_named(hold.status?.as_str()));
     let legal_hold = Some(is_on.ok_or_else(|| s3_error!(MalformedXML, "{NO_STATUS}"))?);
     authorizer.facts.headers.extend(headers_with(None, legal_hold));
-    let (call, object) = lockable(
-        &authorizer,
-        &[Action::PutObjectLegalHold],
-        input.bucket.as_str(),
-        input.key.as_str(),
-        input.version_id.as_deref(),
-    )
-    .await?;
+    let actions = &[Action::PutObjectLegalHold];
+    let (call, object) = lockable(&authorizer, actions, &input.bucket, &input.key, input.version_id).await?;
     let lock = Lock {
         retention: None,
         legal_hold,
     };
-    lock::change(
-        &call.session,
-        input.bucket.as_str(),
-        input.key.as_str(),
-        &object,
-        lock,
-        false,
-    )
-    .await?;
+    lock::change(&call.session, &input.bucket, &input.key, &object, lock, false).await?;
     Ok(S3Response::new(PutObjectLegalHoldOutput::default()))
 }

@@ -70,17 +70,13 @@ pub(crate) async fn get_object_tagging(
     authorizer: Authorizer,
     request: S3Request<GetObjectTaggingInput>,
 ) -> S3Result<S3Response<GetObjectTaggingOutput>> {
-    let GetObjectTaggingInput {
-        bucket,
-        key,
-        version_id,
-        ..
-    } = &request.input;
+    let input = request.input;
+    let at = (input.bucket.as_str(), input.key.as_str());
     let (call, object) = authorizer
-        .object(Action::GetObjectTagging, (bucket, key), version_id.as_deref())
+        .object(Action::GetObjectTagging, at, input.version_id.as_deref())
         .await?;
     Ok(S3Response::new(GetObjectTaggingOutput {
-        version_id: object.version_id(call.session.bucket(bucket).await?.versioning),
+        version_id: object.version_id(call.session.bucket(&input.bucket).await?.versioning),
         tag_set: tag_set(object.attributes.tags),
     }))
 }
@@ -90,10 +86,10 @@ async fn set_tags(
     authorizer: Authorizer,
     action: Action,
     at: (&str, &str),
-    version: Option<&str>,
+    version: Option<String>,
     tags: &BTreeMap<String, String>,
 ) -> S3Result<Option<String>> {
-    let (call, object) = authorizer.object(action, at, version).await?;
+    let (call, object) = authorizer.object(action, at, version.as_deref()).await?;
     let tags = fields::json_of(Some(tags).filter(|tags| !tags.is_empty()));
     fields::set_field(&call.session, at, &object, "tags", tags).await?;
     Ok(object.version_id(call.session.bucket(at.0).await?.versioning))
@@ -103,23 +99,11 @@ pub(crate) async fn put_object_tagging(
     mut authorizer: Authorizer,
     request: S3Request<PutObjectTaggingInput>,
 ) -> S3Result<S3Response<PutObjectTaggingOutput>> {
-    let PutObjectTaggingInput {
-        bucket,
-        key,
-        version_id,
-        tagging,
-        ..
-    } = request.input;
-    let tags = tags_of(tagging, MAX_TAGS)?;
+    let input = request.input;
+    let at = (input.bucket.as_str(), input.key.as_str());
+    let tags = tags_of(input.tagging, MAX_TAGS)?;
     authorizer.facts.set_tags(&tags);
-    let version_id = set_tags(
-        authorizer,
-        Action::PutObjectTagging,
-        (&bucket, &key),
-        version_id.as_deref(),
-        &tags,
-    )
-    .await?;
+    let version_id = set_tags(authorizer, Action::PutObjectTagging, at, input.version_id, &tags).await?;
     Ok(S3Response::new(PutObjectTaggingOutput { version_id }))
 }
 
@@ -127,18 +111,14 @@ pub(crate) async fn delete_object_tagging(
     authorizer: Authorizer,
     request: S3Request<DeleteObjectTaggingInput>,
 ) -> S3Result<S3Response<DeleteObjectTaggingOutput>> {
-    let DeleteObjectTaggingInput {
-        bucket,
-        key,
-        version_id,
-        ..
-    } = &request.input;
+    let input = request.input;
+    let at = (input.bucket.as_str(), input.key.as_str());
     let none = BTreeMap::new();
     let version_id = set_tags(
         authorizer,
         Action::DeleteObjectTagging,
-        (bucket, key),
-        version_id.as_deref(),
+        at,
+        input.version_id,
         &none,
     )
     .await?;

@@ -6,10 +6,10 @@ use s3s::{S3Request, S3Response, S3Result, s3_error};
 
 use crate::handlers::authorizer::Authorizer;
 use crate::handlers::extensions::{ListedMetadata, response_with};
-use crate::handlers::fields::{Encoding, key_of_marker, last_modified, limit, owner, time_of_marker};
+use crate::handlers::fields::{Encoding, key_of_marker, last_modified, owner, time_of_marker};
+use crate::handlers::list::page_of;
 use crate::policy::actions::Action;
 use crate::store::attributes::{Attributes, etag_of};
-use crate::store::list::{self, ListParameters};
 use crate::store::objects::size_of_object;
 use crate::store::versions;
 
@@ -22,13 +22,7 @@ pub(crate) async fn list_object_versions(
         .allow(Action::ListBucketVersions, &input.bucket, None)
         .await?;
     let encoding = Encoding::new(input.encoding_type.as_ref())?;
-    let mut wanted = ListParameters {
-        prefix: input.prefix.clone().unwrap_or_default(),
-        delimiter: input.delimiter.clone().unwrap_or_default(),
-        limit: limit(input.max_keys)?,
-        time_limit: Some(list::TIME_LIMIT),
-        ..ListParameters::default()
-    };
+    let mut wanted = page_of(input.prefix, input.delimiter.clone(), input.max_keys)?;
     wanted.begin_behind(key_of_marker(input.key_marker.as_ref()).as_ref());
     let behind = input.version_id_marker.as_deref().filter(|id| !id.is_empty());
     if behind.is_some() && wanted.after.key.is_empty() {

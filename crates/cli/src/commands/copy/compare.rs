@@ -6,17 +6,17 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::ops::ControlFlow;
 
+use futures::TryStreamExt;
 use minfs_client::Error;
 use minfs_client::files::{Files, TransferError, md5_of_local};
+use minfs_client::tree::walk;
 
 use super::attributes::FileChange;
 use super::location::kind_of;
 use super::{Copying, DestinationState, Done, EntryInfo, Location, Task};
 use crate::shared::failure::Failure;
 use crate::shared::local::Kind;
-use crate::shared::walk;
 
 /// The options for comparing a source tree with a destination tree.
 pub(super) struct Comparison<'a> {
@@ -65,7 +65,8 @@ impl Comparison<'_> {
                 compared => compared,
             }
         };
-        walk::in_order(root, jobs, visit, |found| {
+        let mut directories = walk(root, jobs, visit);
+        while let Some(found) = directories.try_next().await? {
             plan.copies.extend(found.copies);
             plan.deletes.extend(found.deletes);
             plan.directories.extend(found.directories);
@@ -73,9 +74,7 @@ impl Comparison<'_> {
             plan.unchanged += found.unchanged;
             plan.problems.failed.extend(found.problems.failed);
             plan.problems.skipped.add(found.problems.skipped);
-            ControlFlow::Continue(())
-        })
-        .await?;
+        }
         Ok(plan)
     }
 
@@ -109,27 +108,19 @@ impl Comparison<'_> {
                 (Ok(new), Ok(None)) => plan
                     .copies
                     .push(Task::new(from, to, new, DestinationState::Seen(None)).by(way)),
-                (Ok(new), Ok(Some(old))) if (new.kind, old.kind) == (Kind::Directory, Kind::Directory) => {
-                    below.push(Pair {
+                (Ok(new), Ok(Some(old))) => {
+                    let child = Pair {
                         from,
                         to,
                         new,
                         old,
                         way,
-                    });
-                }
-                (Ok(new), Ok(Some(old))) => {
-                    self.entries(
-                        Pair {
-                            from,
-                            to,
-                            new,
-                            old,
-                            way,
-                        },
-                        &mut plan,
-                    )
-                    .await
+                    };
+                    if child.new.kind == Kind::Directory && child.old.kind == Kind::Directory {
+                        below.push(child);
+                    } else {
+                        self.entries(child, &mut plan).await;
+                    }
                 }
             }
         }
