@@ -90,6 +90,23 @@ class Files(Case):
         self.expect_names(["b", "z.txt"])
         self.assertEqual(self.servers.tree(self.dir), before)
 
+    def test_a_selection_that_is_too_long_for_a_url_is_moved(self):
+        names = [f"{number:03}{'é' * 120}" for number in range(100)]
+        self.servers.minfs("mkdir", "-p", f"{self.dir}/old", f"{self.dir}/new")
+        self.servers.minfs("touch", *(f"{self.dir}/old/{name}" for name in names))
+        self.open(f"{self.dir}/old")
+        self.select("all")
+        self.press("Move")
+        self.answer("Move", folder=f"{self.dir}/new")
+        self.expect_text(".notice", "Moved 100 items")
+        self.expect_names(names)
+
+    def test_a_phone_shows_the_dates_by_which_it_sorts(self):
+        self.servers.fill(self.dir, {"a": "a"})
+        self.page.set_viewport_size({"width": 375, "height": 740})
+        self.open(self.dir, more="&sort=newest")
+        expect(self.page.locator("td.date")).to_be_visible()
+
     def test_pages_filter_and_typed_paths(self):
         names = [f"file-{number:03}" for number in range(250)]
         self.servers.minfs("mkdir", self.dir)

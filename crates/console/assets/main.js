@@ -37,12 +37,12 @@ dialog.addEventListener("close", () => {
   $("div", dialog).replaceChildren();
 });
 
-async function submit(form, button, method) {
+async function submit(form, button) {
   const action = button?.getAttribute("formaction") ?? form.getAttribute("action");
   const values = new URLSearchParams(new FormData(form, button));
   form.ariaBusy = "true";
   try {
-    const answer = await (method === "post" ? request(action, { method, body: values }) : request(`${action}&${values}`));
+    const answer = await request(action, { method: "post", body: values });
     if (answer.location) location.assign(answer.location);
     else openDialog(answer.page);
   } finally {
@@ -52,17 +52,16 @@ async function submit(form, button, method) {
 
 document.addEventListener("submit", (event) => {
   const form = event.target;
-  const method = event.submitter?.getAttribute("formmethod") ?? form.method;
-  if (form.matches("[data-plain]") || (method !== "post" && !form.matches("[data-dialog]"))) return;
+  if (form.matches("[data-plain]") || form.method !== "post") return;
   event.preventDefault();
   const question = event.submitter?.dataset.confirm ?? form.dataset.confirm;
   if (form.ariaBusy || (question && !confirm(question))) return;
-  submit(form, event.submitter, method).catch(show);
+  submit(form, event.submitter).catch(show);
 });
 
 function showSelection() {
   if (!$("#selection")) return;
-  const boxes = all("[name=item]");
+  const boxes = all("#rows [name=item]");
   const count = boxes.filter((box) => box.checked).length;
   $("#selection").hidden = count === 0;
   $("#selected").textContent = `${count} selected`;

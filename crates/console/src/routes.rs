@@ -143,6 +143,8 @@ async fn change(visit: &Visit) -> Result<Response> {
     match visit.request.view.as_str() {
         "logout" => Ok(login::sign_out(&visit.request)),
         "new-folder" => edit::new_folder(visit).await,
+        // A selection is posted to its dialog, because it may be too long for a URL.
+        "rename" | "move" | "copy" if visit.params().has("ask") => edit::form(visit),
         "rename" => edit::rename(visit).await,
         "move" => edit::move_to(visit).await,
         "copy" => edit::copy(visit).await,

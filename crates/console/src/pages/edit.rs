@@ -7,11 +7,11 @@ use minfs_client::tree::{Mode, Plan, is_folder};
 use minfs_client::{Client, Error, Kind, Moment, Operation, Replace};
 use minfs_s3::exposure::has_other_access;
 
-use super::notice::{self, selection};
+use super::notice;
 use super::restore::foresee;
 use crate::failure::{Failure, Result};
 use crate::params::one_name;
-use crate::place::PageLocation;
+use crate::place::{PageLocation, encode};
 use crate::response::Response;
 use crate::text::{count, shown};
 use crate::visit::Visit;
@@ -22,6 +22,8 @@ struct Edit<'a> {
     place: &'a PageLocation,
     token: &'a str,
     action: String,
+    /// The selected names, percent-encoded.
+    items: Vec<String>,
     title: &'a str,
     button: &'a str,
     /// The initial values of the form fields `name` and `folder`. `None` omits the field.
@@ -48,7 +50,8 @@ pub(crate) fn form(visit: &Visit) -> Result<Response> {
         _ => ("New folder".to_owned(), "Make folder", Some(""), None),
     };
     let page = Edit {
-        action: place.url(view) + &selection(&items),
+        action: place.url(view),
+        items: items.iter().map(|item| encode(item)).collect(),
         place: &place,
         token: visit.token(),
         title: &title,

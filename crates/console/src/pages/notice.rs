@@ -21,7 +21,7 @@ pub(crate) struct Notice {
 }
 
 /// Returns the query parameters that select `items`.
-pub(crate) fn selection(items: &[String]) -> String {
+fn selection(items: &[String]) -> String {
     items
         .iter()
         .map(|item| format!("&item={}", encode(&encode(item))))
