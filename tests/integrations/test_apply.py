@@ -95,6 +95,14 @@ class Apply(unittest.TestCase):
             ],
         )
 
+    def test_the_right_backup_is_given_and_pruned_apart_from_a_grant_at_the_root(self):
+        site = sites.Server()
+        for rights in (["backup"], [], ["read", "backup"], ["read"], ["backup"], ["read", "backup"], ["backup"], ["read"]):
+            setup = saved({"users": {"far": {"backup": "backup" in rights, "grants": {"/": "read"} if "read" in rights else {}}}})
+            changes(site, "--prune", setup)
+            self.assertEqual([grant["right"] for grant in site.json("user", "keys", "far")["grants"]], rights)
+            self.assertEqual(changes(site, "--prune", setup), [])
+
     def test_a_wrong_file_changes_nothing_and_is_named(self):
         site = sites.Server()
         site.put("/taken", "a file")

@@ -35,6 +35,7 @@ struct UserEntry {
     groups: Option<Vec<u32>>,
     #[serde(deserialize_with = "or_empty")]
     grants: Grants,
+    backup: bool,
     #[serde(deserialize_with = "or_empty")]
     keys: BTreeMap<String, Option<KeyEntry>>,
     #[serde(deserialize_with = "or_empty")]
@@ -87,6 +88,7 @@ pub(super) struct User {
     pub(super) uid: Option<u32>,
     pub(super) groups: Option<Vec<u32>>,
     pub(super) grants: Grants,
+    pub(super) may_back_up: bool,
     pub(super) keys: Vec<NewKey>,
     /// The ids of the keys whose secrets cannot be read now, with the reasons.
     pub(super) unreadable: Vec<(String, String)>,
@@ -235,31 +237,25 @@ impl Setup {
     }
 }
 
-fn user(
-    path: &Path,
-    name: &str,
-    UserEntry {
-        uid,
-        groups,
-        grants,
-        keys,
-        ..
-    }: UserEntry,
-) -> Result<User, String> {
+fn user(path: &Path, name: &str, entry: UserEntry) -> Result<User, String> {
     check_user_name(name)?;
-    if groups.as_ref().is_some_and(|groups| groups.len() > MAX_GROUPS) {
+    if entry
+        .groups
+        .as_ref()
+        .is_some_and(|groups| groups.len() > MAX_GROUPS)
+    {
         return Err(format!("it can have {MAX_GROUPS} groups"));
     }
-    if keys.len() > MAX_KEYS {
+    if entry.keys.len() > MAX_KEYS {
         return Err(format!("it can have {MAX_KEYS} keys"));
     }
     let (mut readable, mut unreadable) = (Vec::new(), Vec::new());
-    for (id, entry) in keys {
+    for (id, key) in entry.keys {
         check_key_id(&id)?;
         let KeyEntry {
             secret_file,
             secret_env,
-        } = entry.unwrap_or_default();
+        } = key.unwrap_or_default();
         let in_key = |why: String| format!("keys: {id}: {why}");
         if is_of_sign_on(&id) || TemporaryKey::parse(&id).is_some() {
             return Err(in_key("such ids are for single sign-on".to_owned()));
@@ -278,9 +274,10 @@ fn user(
     }
     Ok(User {
         name: name.to_owned(),
-        uid,
-        groups,
-        grants,
+        uid: entry.uid,
+        groups: entry.groups,
+        grants: entry.grants,
+        may_back_up: entry.backup,
         keys: readable,
         unreadable,
     })

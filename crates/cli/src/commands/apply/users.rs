@@ -226,6 +226,7 @@ async fn of_user(
         }
     }
     steps.extend(wanted.grants.revokes(user).map(|change| step(name, change, true)));
+    steps.extend(of_backup(wanted, user, is_protected(client, name)));
     let named = wanted
         .keys
         .iter()
@@ -237,6 +238,26 @@ async fn of_user(
         .filter(|it| !is_of_sign_on(&it.id) && named.clone().all(|id| *id != it.id));
     steps.extend(others.map(|key| step(name, Change::DeleteKey(key.id.clone()), true)));
     Ok(steps)
+}
+
+/// Returns the steps for the right `backup`, which follow the user's other grants and revokes. Revoking `/` takes away
+/// both that right and the grant at `/`, so the one that should stay is given again.
+fn of_backup(wanted: &file::User, user: &User, is_protected: bool) -> Vec<ApplyStep> {
+    let wanted_root = wanted.grants.to_vec().into_iter().find(|grant| grant.path == "/");
+    let has_root = user.grants.iter().any(|grant| grant.path == "/");
+    let loses_root = has_root && wanted_root.is_none() && !is_protected;
+    let mut steps = Vec::new();
+    if wanted.may_back_up && (!user.may_back_up || loses_root) {
+        steps.push(step(&wanted.name, Change::GrantBackup(true), user.may_back_up));
+    }
+    if !wanted.may_back_up && user.may_back_up && !loses_root && !is_protected {
+        steps.push(step(&wanted.name, Change::Revoke("/".to_owned()), true));
+        steps.extend(wanted_root.map(|grant| ApplyStep {
+            closes: user.grants.contains(&grant),
+            ..step(&wanted.name, Change::Grant(grant), true)
+        }));
+    }
+    steps
 }
 
 /// Checks the planned changes to an existing user in advance, so that the MetaServers do not refuse one halfway
