@@ -9,8 +9,11 @@ use clap::CommandFactory;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    let has = |names: [&str; 2]| std::env::args_os().any(|word| names.iter().any(|name| word == *name));
     if let Some(note) = minfs::profile::NOT_OPTIMIZED
-        && std::env::args_os().skip(1).eq(["--version", "--verbose"])
+        && std::env::args_os().len() == 3
+        && has(["--version", "-V"])
+        && has(["--verbose", "-v"])
     {
         eprintln!("minfs: {note}");
     }

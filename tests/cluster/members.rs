@@ -321,6 +321,9 @@ async fn a_replacement_ends_when_the_asked_leader_leaves() {
     let new = cluster.start_new().await;
     let said = done(&asked, &["node", "replace", &name, &cluster.node(new).grpc_addr]);
     assert!(said.contains("votes in the place of"), "{said}");
+    let address = &cluster.node(new).grpc_addr;
+    let repeated = done(address, &["node", "replace", &name, address]);
+    assert!(repeated.contains("votes already"), "{repeated}");
 }
 
 #[tokio::test]

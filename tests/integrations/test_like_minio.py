@@ -73,6 +73,15 @@ class LikeMinio(unittest.TestCase):
         self.assertIn(b"minfs user", send_signed("PUT", f"{self.url}/minio/admin/v3/add-user")[2])
         self.assertEqual({send("GET", f"{self.url}/minio/health/{name}")[0] for name in ("live", "ready", "cluster")}, {200})
 
+    def test_a_folder_with_a_public_file_is_public_in_part(self):
+        s3 = self.site.s3
+        s3.create_bucket(Bucket="partly", ObjectOwnership="ObjectWriter")
+        s3.put_object(Bucket="partly", Key="d/a.jpg", ACL="public-read")
+        self.assertEqual(self.site.json("public", "/partly/d")["in_part"], "the ACL of d/a.jpg")
+        statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::partly/*.jpg"}
+        self.site.minfs("apply", saved({"buckets": {"partly": {"policy": {"Version": "2012-10-17", "Statement": [statement]}}}}))
+        self.assertIn("partly/*.jpg", self.site.json("public", "/partly/d")["in_part"])
+
     def test_keys_that_minio_accepts_work(self):
         key = ("Shop-user@x.y+1", "a wéak 1")
         users = {"shop": {"grants": {"/": "read"}, "keys": {key[0]: {"secret_file": "secret"}}}}

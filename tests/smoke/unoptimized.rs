@@ -8,10 +8,7 @@ use minfs::profile::NOT_OPTIMIZED;
 #[test]
 fn only_an_unoptimized_build_says_so_and_is_refused_by_the_benchmarks() {
     let minfs = Path::new(env!("CARGO_BIN_EXE_minfs"));
-    let version = Command::new(minfs)
-        .args(["--version", "--verbose"])
-        .output()
-        .unwrap();
+    let version = Command::new(minfs).args(["-v", "--version"]).output().unwrap();
     // Scripts read the standard output, so it is the same in every build.
     assert_eq!(
         version.stdout,

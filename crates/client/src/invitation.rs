@@ -92,7 +92,7 @@ impl Client {
                     // No server answered. Ask one again to get an error that explains why.
                     self.node_status(first, self.timeout()).await?;
                 }
-                let why = "other machines cannot connect to this site with TLS: start `minfs server` with --network, or secure the cluster";
+                let why = "other machines cannot connect to this site with TLS: start `minfs server` with --network and wait until it is ready, or secure the cluster";
                 return Err(Error::FailedPrecondition(why.to_owned()));
             };
             let read = |name| match minfs_input::text_file::read(&dir.join(name)) {

@@ -56,6 +56,13 @@ pub(crate) struct Rule {
 #[derive(Debug, PartialEq)]
 pub(crate) struct Patterns(pub(crate) Vec<String>);
 
+impl Patterns {
+    /// Returns whether the only value looks like a list. A name from LDAP, such as `cn=a,ou=b`, does not.
+    fn may_lack_brackets(&self) -> bool {
+        matches!(&self.0[..], [only] if only.contains(',') && !only.contains('='))
+    }
+}
+
 impl<'de> Deserialize<'de> for Patterns {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         from.deserialize_any(OneOrList)
@@ -172,7 +179,11 @@ impl Provider {
 
     /// Returns the refusal of a token whose claims `unmet` satisfy no rule of `role`.
     pub(crate) fn no_rule(&self, claims: &Claims, role: &str, unmet: &[String]) -> Refusal {
-        let causes = Vec::from_iter(unmet.iter().map(|name| cause(claims, name)));
+        let mut causes = Vec::from_iter(unmet.iter().map(|name| cause(claims, name)));
+        let mut conditions = self.rules.iter().flat_map(|rule| &rule.claims);
+        if conditions.any(|(name, patterns)| unmet.contains(name) && patterns.may_lack_brackets()) {
+            causes.push("a rule expects one value with a comma: write a list as [a, b]".to_owned());
+        }
         let name = self
             .name_claim
             .as_ref()

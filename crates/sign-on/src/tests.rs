@@ -191,6 +191,7 @@ fn a_refusal_names_its_cause_and_nothing_of_the_rules() {
             "group overage",
         ),
         ("groups: secret", json!({"hasgroups": true}), "group overage"),
+        ("groups: 'a, secret'", json!({"groups": ["a"]}), "write a list as"),
         ("groups: secret", json!({}), "has no claim groups"),
         (
             "groups: secret",

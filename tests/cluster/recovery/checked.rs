@@ -158,6 +158,21 @@ async fn fsck_names_the_files_of_snapshots_and_deep_finds_one_wrong_replica() {
 }
 
 #[tokio::test]
+async fn deep_fails_for_a_missing_replica_of_a_file_that_was_written_just_now() {
+    let _turn = shared_turn();
+    let cluster = patient_cluster();
+    let data = DataServers::started(&cluster, 2).await;
+    let block = put_file(&cluster, "/new", 1).await;
+    // Repair may bring the replica back before the check reads it.
+    let found = until("the check misses the replica", EVENTUALLY, async || {
+        delete_replica(&data.addr(0), block).await;
+        Some(fsck(&cluster, &["--deep"])).filter(|(_, said)| said.contains("1 replicas are missing"))
+    });
+    let (exit, said) = found.await;
+    assert_eq!(exit, 1, "{said}");
+}
+
+#[tokio::test]
 async fn a_snapshot_is_checked_and_replicated_after_its_deleted_directory_has_expired() {
     let _turn = shared_turn();
     let mut cluster = Cluster::new(Setup {

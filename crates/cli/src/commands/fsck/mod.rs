@@ -102,6 +102,10 @@ impl Fsck {
             .and_then(|it| it.unverified(&upkeep.data_servers));
         let (verdict, headline) = match unverified {
             Some(warning) if verdict.is_healthy() => (Verdict::Degraded, warning),
+            // The leader cannot confirm the loss of a replica that its DataServer has not reported yet.
+            None if has_found_loss && verdict == Verdict::Unreported => {
+                (Verdict::Degraded, Verdict::Degraded.to_string())
+            }
             _ => (verdict, verdict.to_string()),
         };
         if out.json() {

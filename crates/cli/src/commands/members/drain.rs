@@ -44,6 +44,7 @@ pub(crate) async fn drain(
 /// Waits until the DataServer `id` is fully drained, and prints the number of remaining blocks every few seconds.
 async fn until_drained(client: &Client, out: &Output, id: &str) -> Result<(), Failure> {
     let mut last_remark = Instant::now();
+    let mut left_before = None;
     loop {
         let upkeep = client.upkeep().await?;
         let server = upkeep.data_servers.iter().find(|server| server.id == id);
@@ -56,20 +57,23 @@ async fn until_drained(client: &Client, out: &Output, id: &str) -> Result<(), Fa
         }
         if last_remark.elapsed() >= REMARK_INTERVAL {
             last_remark = Instant::now();
-            out.remark(printable(&progress(server, upkeep.unrepairable)));
+            out.remark(printable(&progress(server, upkeep.unrepairable, left_before)));
+            left_before = Some(server.placed_blocks);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Says what is left of a drain. `unrepairable` is the number of blocks in the cluster that have no good replica.
-fn progress(server: &DataServerUpkeep, unrepairable: u64) -> String {
+fn progress(server: &DataServerUpkeep, unrepairable: u64, left_before: Option<u64>) -> String {
     let mut text = format!("{}: {} blocks are left", server.id, server.placed_blocks);
     if server.open_blocks > 0 {
         text += &format!(", and {} that are being written", server.open_blocks);
     }
     if unrepairable > 0 {
         text += "; the cluster has blocks without a good replica, which cannot move: run `minfs fsck`";
+    } else if server.placed_blocks > 0 && left_before == Some(server.placed_blocks) {
+        text += "; if this number stays, look for disputed blocks with `minfs fsck`";
     }
     text
 }
@@ -110,7 +114,8 @@ mod tests {
             placed_blocks: 2,
             ..DataServerUpkeep::default()
         };
-        assert_eq!(progress(&server, 0), "ds: 2 blocks are left");
-        assert!(progress(&server, 1).ends_with("run `minfs fsck`"));
+        assert_eq!(progress(&server, 0, Some(3)), "ds: 2 blocks are left");
+        assert!(progress(&server, 0, Some(2)).contains("disputed"));
+        assert!(progress(&server, 1, None).ends_with("run `minfs fsck`"));
     }
 }

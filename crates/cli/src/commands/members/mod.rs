@@ -177,7 +177,7 @@ async fn add(
         add: raft_addr,
         remove: replaces.clone().unwrap_or_default(),
     };
-    change(client, request, wait, |members| {
+    let is_done = |members: &[Member]| {
         let votes = members
             .iter()
             .any(|member| member.incarnation == incarnation && member.voter);
@@ -185,8 +185,16 @@ async fn add(
             && replaces
                 .as_ref()
                 .is_none_or(|replaced| is_gone(members, replaced))
-    })
-    .await?;
+    };
+    let changed = change(client, request, wait, &is_done).await;
+    if let (Err(Error::NotFound(_)), Some(replaced)) = (&changed, &replaces) {
+        let statuses = Statuses::of_members(client, None).await;
+        if statuses.leader().is_some_and(|leader| is_done(&leader.members)) {
+            let done = format!("votes already, and {replaced} is not a member");
+            return report(out, &name, "added", &done);
+        }
+    }
+    changed?;
     let done = match (wait.no_wait, &replaces) {
         (true, _) => "is being filled and votes then".to_owned(),
         (false, None) => "votes".to_owned(),
