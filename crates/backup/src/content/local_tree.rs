@@ -8,13 +8,12 @@ use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{
-    DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, lchown, symlink,
-};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
+use minfs_client::files::LocalEntry;
 use minfs_client::names::{local_name, unescape};
-use rustix::fs::{AtFlags, CWD, Mode, RenameFlags, Timespec, Timestamps, XattrFlags};
+use rustix::fs::{CWD, Mode, RenameFlags, XattrFlags};
 use rustix::io::Errno;
 use tempfile::TempDir;
 
@@ -391,48 +390,28 @@ fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
 /// Only root can set the owner. If the owner is not the original one, the setuid and setgid bits are dropped, because
 /// they would give the rights of the wrong user. Only `user.*` extended attributes are set, because the others are
 /// MinFS settings.
-fn set_attributes(
-    local: &Path,
-    CreatedEntry {
-        attributes,
-        is_symlink,
-        ..
-    }: &CreatedEntry,
-) -> io::Result<()> {
-    let Attributes {
-        mode,
-        owner: (uid, gid),
-        times,
-        extended,
-    } = attributes;
-    let own = (
-        rustix::process::geteuid().as_raw(),
-        rustix::process::getegid().as_raw(),
-    );
+fn set_attributes(local: &Path, made: &CreatedEntry) -> io::Result<()> {
+    let attributes = &made.attributes;
+    let uid = rustix::process::geteuid().as_raw();
+    let gid = rustix::process::getegid().as_raw();
+    let owner = (uid == 0).then_some(attributes.owner);
+    let times = attributes.times.map(Some);
+    let entry = LocalEntry::Named(CWD, local);
+    if made.is_symlink {
+        return entry.set_attributes(times, owner, None);
+    }
+    let extended = attributes.extended.iter().map(|(name, value)| (name, value));
     let mut result = Ok(());
-    if own.0 == 0 {
-        result = lchown(local, Some(*uid), Some(*gid));
+    for (name, value) in extended.clone().filter(|(name, _)| name.starts_with("user.")) {
+        let set = rustix::fs::lsetxattr(local, unescape(name), value, XattrFlags::empty());
+        result = result
+            .and(set.map_err(|error| io::Error::new(ErrorKind::Unsupported, format!("{name}: {error}"))));
     }
-    let is_owned = result.is_ok() && (own.0 == 0 || own == (*uid, *gid));
-    if !is_symlink {
-        for (name, value) in extended.iter().filter(|(name, _)| name.starts_with("user.")) {
-            let set = rustix::fs::lsetxattr(local, unescape(name), value, XattrFlags::empty());
-            result = result
-                .and(set.map_err(|error| io::Error::new(ErrorKind::Unsupported, format!("{name}: {error}"))));
-        }
-        let mode = minfs_proto::modes::plain_mode(*mode, extended.iter().map(|(name, value)| (name, value)))
-            & if is_owned { 0o7777 } else { 0o1777 };
-        result = result.and(fs::set_permissions(local, Permissions::from_mode(mode)));
+    let mut mode = minfs_proto::modes::plain_mode(attributes.mode, extended);
+    if owner.is_none() && attributes.owner != (uid, gid) {
+        mode &= 0o1777;
     }
-    let [last_access, last_modification] = times.map(|(ms, ns)| Timespec {
-        tv_sec: ms.div_euclid(1000),
-        tv_nsec: ms.rem_euclid(1000) * 1_000_000 + i64::from(ns),
-    });
-    let times = Timestamps {
-        last_access,
-        last_modification,
-    };
-    result.and(rustix::fs::utimensat(CWD, local, &times, AtFlags::SYMLINK_NOFOLLOW).map_err(io::Error::from))
+    entry.set_attributes(times, owner, Some(mode)).and(result)
 }
 
 #[cfg(test)]

@@ -4,16 +4,16 @@
 //! so this holds however the tree changes, and a tree of any size needs one file descriptor.
 
 use std::ffi::OsStr;
-use std::fs::{File, Permissions};
+use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use minfs_proto::v1::AttributeChange;
-use rustix::fs::{CWD, Mode, OFlags, openat};
+use rustix::fs::{AtFlags, CWD, Gid, Mode, OFlags, Timespec, Timestamps, UTIME_OMIT, Uid, openat};
 use rustix::io::Errno;
 
 /// The flags for opening a directory only to look up names in it. On Linux this needs no permission to list the
@@ -174,32 +174,94 @@ impl LocalPath {
 /// except for the setuid and setgid bits, which would grant the rights of the wrong user.
 pub fn set_attributes(file: &File, attributes: &AttributeChange) -> io::Result<()> {
     let AttributeChange { mode, uid, gid, .. } = *attributes;
-    if let Some(mtime_ms) = attributes.mtime_ms {
-        file.set_modified(time_of(mtime_ms))?;
+    let mut owner = None;
+    if uid.or(gid).is_some() {
+        let has = file.metadata()?;
+        let wanted = (uid.unwrap_or(has.uid()), gid.unwrap_or(has.gid()));
+        owner = (wanted != (has.uid(), has.gid())).then_some(wanted);
     }
-    let owned = match uid.or(gid) {
-        Some(_) => set_owner(file, uid, gid),
-        None => Ok(()),
-    };
-    // Set the mode after the owner, because changing the owner clears setuid and setgid.
-    if let Some(mode) = mode {
-        let kept = if owned.is_ok() { 0o7777 } else { 0o1777 };
-        file.set_permissions(Permissions::from_mode(mode & kept))?;
-    }
-    owned
+    let modified = attributes.mtime_ms.map(|unix_ms| (unix_ms, 0));
+    LocalEntry::Open(file).set_attributes([None, modified], owner, mode)
 }
 
-fn set_owner(file: &File, uid: Option<u32>, gid: Option<u32>) -> io::Result<()> {
-    let has = file.metadata()?;
-    let (uid, gid) = (uid.unwrap_or(has.uid()), gid.unwrap_or(has.gid()));
-    let changed = match (uid, gid) {
-        same if same == (has.uid(), has.gid()) => Ok(()),
-        // `fchown` would read the id `u32::MAX` as "no change", and report success.
-        (u32::MAX, _) | (_, u32::MAX) => Err(Errno::INVAL.into()),
-        _ => fchown(file, Some(uid), Some(gid)),
-    };
-    changed
-        .map_err(|error| io::Error::new(error.kind(), format!("cannot set the owner {uid}:{gid}: {error}")))
+/// A local entry that a download, a copy of a tree or an extraction from a backup has written.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy)]
+pub enum LocalEntry<'a> {
+    /// An open file or directory.
+    Open(&'a File),
+    /// A path relative to an open directory. Setting a mode follows a symbolic link, so it is safe only where nobody
+    /// else can write. Times and owners are set on the link itself.
+    Named(BorrowedFd<'a>, &'a Path),
+}
+
+impl LocalEntry<'_> {
+    /// Sets the given attributes. `times` are the access time and the modification time, each as Unix milliseconds plus
+    /// the nanoseconds within that millisecond. This call blocks.
+    ///
+    /// # Errors
+    /// Fails as [`set_attributes`] does. After an error, the remaining attributes are still set.
+    pub fn set_attributes(
+        self,
+        times: [Option<(i64, u32)>; 2],
+        owner: Option<(u32, u32)>,
+        mode: Option<u32>,
+    ) -> io::Result<()> {
+        let timed = self.set_times(times);
+        let owned = owner.map_or(Ok(()), |(uid, gid)| {
+            self.set_owner(uid, gid).map_err(|error| {
+                io::Error::new(error.kind(), format!("cannot set the owner {uid}:{gid}: {error}"))
+            })
+        });
+        // Set the mode after the owner, because changing the owner clears setuid and setgid.
+        if let Some(mode) = mode {
+            let kept = if owned.is_ok() { 0o7777 } else { 0o1777 };
+            let mode = Mode::from_raw_mode((mode & kept) as _);
+            match self {
+                Self::Open(file) => rustix::fs::fchmod(file, mode)?,
+                Self::Named(at, path) => rustix::fs::chmodat(at, path, mode, AtFlags::empty())?,
+            }
+        }
+        timed?;
+        owned
+    }
+
+    fn set_times(self, times: [Option<(i64, u32)>; 2]) -> Result<(), Errno> {
+        if times == [None, None] {
+            return Ok(());
+        }
+        let [last_access, last_modification] = times.map(|time| {
+            let (tv_sec, tv_nsec) = match time {
+                Some((ms, ns)) => (
+                    ms.div_euclid(1000),
+                    (ms.rem_euclid(1000) * 1_000_000 + i64::from(ns)) as _,
+                ),
+                None => (0, UTIME_OMIT),
+            };
+            Timespec { tv_sec, tv_nsec }
+        });
+        let times = Timestamps {
+            last_access,
+            last_modification,
+        };
+        match self {
+            Self::Open(file) => rustix::fs::futimens(file, &times),
+            Self::Named(at, path) => rustix::fs::utimensat(at, path, &times, AtFlags::SYMLINK_NOFOLLOW),
+        }
+    }
+
+    fn set_owner(self, uid: u32, gid: u32) -> Result<(), Errno> {
+        // The kernel would read the id `u32::MAX` as "no change", and report success.
+        if uid == u32::MAX || gid == u32::MAX {
+            return Err(Errno::INVAL);
+        }
+        let uid = Some(Uid::from_raw(uid));
+        let gid = Some(Gid::from_raw(gid));
+        match self {
+            Self::Open(file) => rustix::fs::fchown(file, uid, gid),
+            Self::Named(at, path) => rustix::fs::chownat(at, path, uid, gid, AtFlags::SYMLINK_NOFOLLOW),
+        }
+    }
 }
 
 /// Converts Unix milliseconds to a `SystemTime`.
@@ -218,6 +280,17 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
+
+    #[test]
+    fn an_entry_that_cannot_get_its_owner_gets_no_setuid_bit() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let entry = LocalEntry::Named(CWD, file.path());
+        let set = entry.set_attributes([None, Some((-1, 7))], Some((u32::MAX, 0)), Some(0o6755));
+        assert_eq!(set.unwrap_err().kind(), io::ErrorKind::InvalidInput);
+        let has = file.path().metadata().unwrap();
+        assert_eq!(has.mode() & 0o7777, 0o755);
+        assert_eq!((has.mtime(), has.mtime_nsec()), (-1, 999_000_007));
+    }
 
     #[test]
     fn links_are_followed_in_the_root_and_never_below_it() {

@@ -65,7 +65,7 @@ pub use self::check::disputed;
 pub use self::content::{Content, Source, attributes_of, md5_of, md5_of_local, plain_mode_of};
 use self::data_servers::DataServers;
 pub use self::error::TransferError;
-pub use self::local_path::{LocalPath, set_attributes, time_of};
+pub use self::local_path::{LocalEntry, LocalPath, set_attributes, time_of};
 pub use self::open_writes::writes_given_up;
 pub use self::read::{Arbiter, BlockPlace, Fetched, FileChecksum, Opened, Verified, Verifier};
 use self::requests::Requests;

@@ -13,9 +13,9 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use minfs_client::AttributeChange;
-use minfs_client::files::{self, LocalPath};
+use minfs_client::files::{self, LocalEntry, LocalPath};
 use minfs_client::names::{escape, unescape};
-use rustix::fs::{self, AtFlags, Dir, FileType, Gid, Mode, Stat, Timespec, Timestamps, Uid};
+use rustix::fs::{self, AtFlags, Dir, FileType, Mode, Stat};
 use rustix::io::Errno;
 
 use super::found::{EntryInfo, Listed};
@@ -215,23 +215,9 @@ pub(super) fn make_link(local: &LocalPath, link: &EntryInfo, owner: bool, replac
         }
         made => made?,
     }
-    let time = Timespec {
-        tv_sec: link.mtime_ms.div_euclid(1000),
-        tv_nsec: (link.mtime_ms.rem_euclid(1000) * 1_000_000) as _,
-    };
-    let times = Timestamps {
-        last_access: time,
-        last_modification: time,
-    };
-    fs::utimensat(&directory, name, &times, AtFlags::SYMLINK_NOFOLLOW)?;
-    if owner {
-        let (uid, gid) = link.owner;
-        if uid == u32::MAX || gid == u32::MAX {
-            return Err(io::Error::other(format!("cannot set the owner {uid}:{gid}")));
-        }
-        let (uid, gid) = (Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)));
-        fs::chownat(&directory, name, uid, gid, AtFlags::SYMLINK_NOFOLLOW)?;
-    }
+    let times = [Some((link.mtime_ms, 0)); 2];
+    let made = LocalEntry::Named(directory.as_fd(), name.as_ref());
+    made.set_attributes(times, owner.then_some(link.owner), None)?;
     Ok(true)
 }
 
