@@ -16,7 +16,7 @@ use bytes::Bytes;
 use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, StatxFlags};
 use tempfile::NamedTempFile;
 
-use crate::objects::{Object, Objects};
+use crate::listing::{Object, Objects};
 
 const MODE: u32 = 0o600;
 

@@ -22,8 +22,6 @@ use object_store::{Certificate, ClientConfigKey, ClientOptions};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::s3::with_causes;
-
 /// A request fails if no data is transferred for this long.
 const SILENCE: Duration = Duration::from_secs(30);
 
@@ -229,6 +227,18 @@ impl Service {
             }
         }
     }
+}
+
+/// Returns the message of an error followed by the messages of its causes, which the HTTP client omits.
+pub(crate) fn with_causes(error: &(dyn Error + 'static)) -> String {
+    let causes = std::iter::successors(error.source(), |&cause| cause.source());
+    causes.fold(error.to_string(), |text, cause| {
+        let cause = cause.to_string();
+        match text.contains(&cause) {
+            true => text,
+            false => format!("{text}: {cause}"),
+        }
+    })
 }
 
 /// The text of the first element with this name.

@@ -4,8 +4,9 @@
 //! [`BackupLocation`], the *backup location*: a directory, or a prefix in an S3 bucket. `docs/reference/backup-format.md`
 //! describes the objects stored there.
 //!
-//! - `place` finds the backups in a location. `order` sorts them by age, and chooses the one to restore.
+//! - `place` finds the backups in a location. `order` lists them by age, and chooses the one to restore.
 //! - `objects` reads and writes objects, through `directory` or `s3` (which uses `aws`, `credentials` and `http`).
+//!   Both return a `listing`.
 //! - [`remote`] reads from another S3 server with the same credentials and transport, for `minfs import`.
 //! - `manifest` defines the JSON file that describes a backup.
 //! - `state` and [`records`] write and read the metadata.
@@ -24,6 +25,7 @@ mod content;
 mod credentials;
 mod directory;
 mod http;
+mod listing;
 mod manifest;
 mod mounted;
 mod objects;
@@ -42,8 +44,8 @@ pub use self::content::{
     Damage, Extraction, FollowerStatus, Following, Hold, Job, LAG_HELP, Progress, Report, Step, Steps,
 };
 pub use self::manifest::{ContentSummary, Followed, Manifest, name_at, time_of};
-pub use self::order::{Chosen, rival_of};
-pub use self::place::{BackupLocation, Listed};
+pub use self::order::{Chosen, Listed, rival_of};
+pub use self::place::BackupLocation;
 pub use self::prune::{Deleted, Outdated};
 pub use self::retention::Keep;
 

@@ -3,41 +3,19 @@
 //!
 //! Invariant: an object is always created or replaced atomically.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
-use std::sync::Arc;
 
 use bytes::Bytes;
-use chrono::{DateTime, Utc};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 
-use crate::directory::Directory;
-use crate::s3::{self, Bucket};
+use crate::listing::Objects;
+use crate::place::Store;
 use crate::{BackupLocation, Error, Result, blocking, http};
 
 /// A large file is read in pieces of this many bytes.
 const PIECE_BYTES: u64 = 1 << 20;
-
-/// The storage behind a backup location.
-#[derive(Clone)]
-pub(crate) enum Store {
-    Directory(Directory),
-    Bucket(Arc<Bucket>),
-}
-
-/// An object in a listing.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Object {
-    /// The size of the object in bytes.
-    pub size: u64,
-    /// The modification time, according to the clock of the backup location.
-    pub modified: DateTime<Utc>,
-}
-
-/// Objects by their paths.
-pub(crate) type Objects = BTreeMap<String, Object>;
 
 impl BackupLocation {
     pub(crate) fn problem(&self, why: impl ToString) -> Error {
@@ -54,9 +32,9 @@ impl BackupLocation {
     /// type.
     pub(crate) fn failed(&self) -> impl Fn(object_store::Error) -> Error + '_ {
         |error| match error {
-            error if http::is_full(&error) => self.full(s3::with_causes(&error)),
-            object_store::Error::Generic { source, .. } => self.problem(s3::with_causes(&*source)),
-            error => self.problem(s3::with_causes(&error)),
+            error if http::is_full(&error) => self.full(http::with_causes(&error)),
+            object_store::Error::Generic { source, .. } => self.problem(http::with_causes(&*source)),
+            error => self.problem(http::with_causes(&error)),
         }
     }
 

@@ -6,9 +6,22 @@
 use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
+use futures::{StreamExt, stream};
 use minfs_proto::cluster_id::{is_later_epoch, split};
 
-use crate::{BackupLocation, Error, Listed, Manifest, Result};
+use crate::{BackupLocation, Error, Manifest, Result};
+
+/// How many manifests are read at once.
+const MANIFESTS: usize = 16;
+
+/// A backup in a list.
+#[derive(Debug)]
+pub struct Listed {
+    /// The name of the backup.
+    pub name: String,
+    /// The backup's manifest, or the error from reading it.
+    pub manifest: Result<Manifest>,
+}
 
 /// The backup that was chosen for a restore.
 #[derive(Debug)]
@@ -31,7 +44,7 @@ impl Chosen {
 }
 
 /// Sorts backups from oldest to newest.
-pub(crate) fn sorted(listed: Vec<Listed>) -> Vec<Listed> {
+fn sorted(listed: Vec<Listed>) -> Vec<Listed> {
     let (mut sound, damaged): (Vec<_>, Vec<_>) = listed
         .into_iter()
         .partition(|listed| listed.manifest.as_ref().is_ok_and(Manifest::is_intact));
@@ -94,6 +107,23 @@ pub(crate) fn last_of_rivals(manifests: &[Manifest]) -> Vec<[&Manifest; 3]> {
 }
 
 impl BackupLocation {
+    /// Returns all backups, from oldest to newest.
+    ///
+    /// # Errors
+    /// Fails with [`Error::Place`] if the backup location cannot be listed.
+    pub fn list(&self) -> BoxFuture<'_, Result<Vec<Listed>>> {
+        Box::pin(async move {
+            let read = |name: String| async {
+                let manifest = self.manifest(&name).await;
+                Listed { name, manifest }
+            };
+            let manifests = stream::iter(self.names().await?).map(read);
+            let mut listed: Vec<_> = manifests.buffered(MANIFESTS).collect().await;
+            listed.retain(|listed| !matches!(listed.manifest, Err(Error::NotFound(_))));
+            Ok(sorted(listed))
+        })
+    }
+
     /// Returns whether the follower of `base` has followed a restored site even after the original made the backup `other`.
     async fn has_outlasted(&self, base: &Manifest, other: &Manifest) -> Result<bool> {
         Ok(is_later_epoch(&base.cluster, &other.cluster)

@@ -5,22 +5,24 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use futures::{StreamExt, stream};
 use minfs_proto::cluster_id::without_epoch;
 
 use crate::cipher::{Cipher, Key};
 use crate::directory::Directory;
 use crate::manifest::{Manifest, time_of};
-use crate::objects::Store;
 use crate::s3::Bucket;
-use crate::{Error, Result, aws, order};
+use crate::{Error, Result, aws};
 
 pub(crate) const NOT_INTACT: &str = "its manifest does not match its checksum";
 
 const S3: &str = "s3://";
 
-/// How many manifests are read at once.
-const MANIFESTS: usize = 16;
+/// The storage behind a backup location.
+#[derive(Clone)]
+pub(crate) enum Store {
+    Directory(Directory),
+    Bucket(Arc<Bucket>),
+}
 
 /// A backup location: a directory, or a prefix in an S3 bucket. Cloning is cheap.
 #[derive(Clone)]
@@ -33,15 +35,6 @@ pub struct BackupLocation {
     schedule: Option<String>,
     /// The time at which a restore or an extraction wants the files, if it does not want the newest.
     pub(crate) wanted_time: Option<chrono::DateTime<chrono::Utc>>,
-}
-
-/// A backup in a list.
-#[derive(Debug)]
-pub struct Listed {
-    /// The name of the backup.
-    pub name: String,
-    /// The backup's manifest, or the error from reading it.
-    pub manifest: Result<Manifest>,
 }
 
 impl fmt::Display for BackupLocation {
@@ -244,23 +237,6 @@ impl BackupLocation {
             .filter(|name| time_of(name).is_some())
             .map(str::to_owned)
             .collect())
-    }
-
-    /// Returns all backups, from oldest to newest.
-    ///
-    /// # Errors
-    /// Fails with [`Error::Place`] if the backup location cannot be listed.
-    pub fn list(&self) -> BoxFuture<'_, Result<Vec<Listed>>> {
-        Box::pin(async move {
-            let read = |name: String| async {
-                let manifest = self.manifest(&name).await;
-                Listed { name, manifest }
-            };
-            let manifests = stream::iter(self.names().await?).map(read);
-            let mut listed: Vec<_> = manifests.buffered(MANIFESTS).collect().await;
-            listed.retain(|listed| !matches!(listed.manifest, Err(Error::NotFound(_))));
-            Ok(order::sorted(listed))
-        })
     }
 
     /// Returns all readable manifests, from oldest to newest.

@@ -16,8 +16,8 @@ use reqwest::{Method, Url};
 
 use crate::aws;
 use crate::credentials::Renewed;
-use crate::http::{Connector, PASSING, first_element};
-use crate::s3::{RETRY, SIGN_AGAIN, connect, with_causes};
+use crate::http::{Connector, PASSING, first_element, with_causes};
+use crate::s3::{RETRY, SIGN_AGAIN, connect};
 
 /// How long a request is retried after errors. It is short, because one damaged object can cause them. Throttling is
 /// retried for as long as in a backup.

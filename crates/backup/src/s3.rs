@@ -1,6 +1,5 @@
 //! A backup location in an S3 bucket: the requests to it, and their retries. The `http` module sends the requests.
 
-use std::error::Error;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -18,8 +17,8 @@ use tokio::sync::RwLock;
 
 use crate::aws::Values;
 use crate::credentials::Renewed;
-use crate::http::{Connector, LARGE_BODY};
-use crate::objects::{Object, Objects};
+use crate::http::{Connector, LARGE_BODY, with_causes};
+use crate::listing::{Object, Objects};
 
 type Result<T, E = object_store::Error> = std::result::Result<T, E>;
 
@@ -246,47 +245,37 @@ pub(crate) fn connect(builder: AmazonS3Builder, settings: &Values) -> Result<Ama
     }
 }
 
-/// Returns the message of an error followed by the messages of its causes, which the HTTP client omits.
-pub(crate) fn with_causes(error: &(dyn Error + 'static)) -> String {
-    let causes = std::iter::successors(error.source(), |&cause| cause.source());
-    causes.fold(error.to_string(), |text, cause| {
-        let cause = cause.to_string();
-        match text.contains(&cause) {
-            true => text,
-            false => format!("{text}: {cause}"),
-        }
-    })
-}
-
 #[cfg(test)]
 mod tests {
-    use std::io::{BufRead, BufReader, Write};
+    use std::io::{BufRead, BufReader, Read, Write};
     use std::net::TcpListener;
     use std::sync::mpsc;
 
     use super::*;
 
-    /// An HTTP server on loopback that answers with `body`, and pauses before each byte. Returns its URL, and the heads of
-    /// the requests.
-    fn server(body: &'static str, pause: Duration) -> (String, mpsc::Receiver<String>) {
+    const KEY: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "b")];
+
+    /// An HTTP server on loopback that sends these statuses and bodies in turn, and pauses before each byte of a body.
+    /// With the status 0, it breaks the connection. Returns its URL, and the heads of the requests.
+    fn server(answers: Vec<(u16, String)>, pause: Duration) -> (String, mpsc::Receiver<String>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let (send, requests) = mpsc::channel();
         std::thread::spawn(move || {
-            for mut socket in listener.incoming().take(8).flatten() {
-                let lines = BufReader::new(&socket).lines().map(Result::unwrap);
-                let head: String = lines.take_while(|line| !line.is_empty()).collect();
-                let body = if head.contains("/role ") || !body.starts_with('{') {
-                    body
-                } else {
-                    "role"
-                };
-                let _ = send.send(head);
-                let length = body.len();
-                let _ = write!(
-                    socket,
-                    "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n"
-                );
+            for (status, body) in answers {
+                let (mut socket, _) = listener.accept().unwrap();
+                let mut request = BufReader::new(&socket);
+                let lines = (&mut request).lines().map(Result::unwrap);
+                let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+                if let Some(length) = head.iter().find_map(|line| line.strip_prefix("content-length: ")) {
+                    request.read_exact(&mut vec![0; length.parse().unwrap()]).unwrap();
+                }
+                let _ = send.send(head.concat());
+                if status == 0 {
+                    continue;
+                }
+                let headers = format!("ETag: e\r\nConnection: close\r\nContent-Length: {}", body.len());
+                let _ = write!(socket, "HTTP/1.1 {status} Mock\r\n{headers}\r\n\r\n");
                 for byte in body.bytes() {
                     std::thread::sleep(pause);
                     let _ = socket.write_all(&[byte]);
@@ -296,71 +285,43 @@ mod tests {
         (url, requests)
     }
 
-    async fn read(variables: &[(&str, &str)]) -> Result<String, String> {
+    /// Opens a bucket at `url` with only these environment variables, and without any files in `~/.aws`.
+    fn open(url: &str, variables: &[(&str, &str)]) -> Result<Bucket, String> {
         let home = tempfile::tempdir().unwrap();
-        let home = [("HOME", home.path().to_str().unwrap())];
-        let variables = variables.iter().chain(&home);
+        let usual = [("HOME", home.path().to_str().unwrap()), ("AWS_ENDPOINT_URL", url)];
+        let variables = variables.iter().chain(&usual);
         let variables = variables.map(|(name, value)| (name.to_string(), value.to_string()));
-        let bucket = Bucket::open("bucket", variables.collect())?;
-        let (bytes, _) = bucket
-            .get("object", None)
-            .await
-            .map_err(|error| with_causes(&error))?
-            .unwrap();
-        Ok(String::from_utf8(bytes.to_vec()).unwrap())
+        Bucket::open("quota", variables.collect())
+    }
+
+    async fn read(url: &str, variables: &[(&str, &str)]) -> Result<Bytes, String> {
+        let found = open(url, variables)?.get("object", None).await;
+        Ok(found.map_err(|error| with_causes(&error))?.unwrap().0)
     }
 
     #[tokio::test]
     async fn a_put_has_a_checksum_and_outlasts_throttling_a_broken_connection_and_its_credentials() {
-        let (listener, home) = (
-            TcpListener::bind("127.0.0.1:0").unwrap(),
-            tempfile::tempdir().unwrap(),
-        );
-        let url = format!("http://{}", listener.local_addr().unwrap());
         let answers = [
-            "503 SlowDown",
-            "500 InternalError",
-            "",
-            "400 KMS.ThrottlingException",
-            "503 SlowDown",
-            "400 ExpiredToken",
-            "200 OK",
+            (503, "SlowDown"),
+            (500, "InternalError"),
+            (0, ""),
+            (400, "KMS.ThrottlingException"),
+            (503, "SlowDown"),
+            (400, "ExpiredToken"),
+            (200, "OK"),
         ];
-        let server = std::thread::spawn(move || {
-            answers.map(|answer| {
-                let mut socket = BufReader::new(listener.accept().unwrap().0);
-                let lines = (&mut socket).lines().map(Result::unwrap);
-                let head: String = lines.take_while(|line| !line.is_empty()).collect();
-                std::io::Read::read_exact(&mut socket, &mut vec![0; LARGE_BODY]).unwrap();
-                let text =
-                    format!("HTTP/1.1 {answer}\r\nETag: e\r\nConnection: close\r\n\r\n<Code>{answer}</Code>");
-                socket
-                    .into_inner()
-                    .write_all(&text.as_bytes()[..if answer.is_empty() { 0 } else { text.len() }])
-                    .unwrap();
-                head
-            })
-        });
+        let answers = answers.map(|(status, code)| (status, format!("<Code>{code}</Code>")));
+        let (url, requests) = server(answers.into(), Duration::ZERO);
+        let home = tempfile::tempdir().unwrap();
         let config = home.path().join("config");
         let process = r#"echo "{\"AccessKeyId\": \"K$$\", \"SecretAccessKey\": \"s\"}""#;
         std::fs::write(&config, format!("[default]\ncredential_process = {process}")).unwrap();
-        let variables = [
-            ("HOME", home.path().to_str().unwrap()),
-            ("AWS_CONFIG_FILE", config.to_str().unwrap()),
-            ("AWS_ENDPOINT_URL", &url),
-        ];
-        let bucket = Bucket::open(
-            "bucket",
-            variables
-                .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                .into(),
-        )
-        .unwrap();
+        let bucket = open(&url, &[("AWS_CONFIG_FILE", config.to_str().unwrap())]).unwrap();
         bucket
             .put("object", vec![vec![7; LARGE_BODY].into()])
             .await
             .unwrap();
-        let heads = server.join().unwrap();
+        let heads = Vec::from_iter(requests.try_iter());
         assert!(heads.iter().all(|head| head.contains("x-amz-checksum-sha256")));
         let key = |head: &str| {
             head.split("Credential=")
@@ -383,27 +344,10 @@ mod tests {
             (403, "AccessDenied", false),
             (400, "InvalidArgument", false),
         ] {
-            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-            let url = format!("http://{}", listener.local_addr().unwrap());
-            let server = std::thread::spawn(move || {
-                let mut socket = BufReader::new(listener.accept().unwrap().0);
-                (&mut socket).lines().map(Result::unwrap).find(String::is_empty);
-                let body = format!("<Code>{code}</Code><Key>QuotaExceeded by Throttling</Key>");
-                write!(
-                    socket.into_inner(),
-                    "HTTP/1.1 {status} No\r\nConnection: close\r\n\r\n{body}"
-                )
-                .unwrap();
-            });
-            let variables = [
-                ("AWS_ENDPOINT_URL", &*url),
-                ("AWS_ACCESS_KEY_ID", "a"),
-                ("AWS_SECRET_ACCESS_KEY", "b"),
-            ];
-            let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
-            let bucket = Bucket::open("quota", variables.into()).unwrap();
+            let body = format!("<Code>{code}</Code><Key>QuotaExceeded by Throttling</Key>");
+            let (url, _) = server(vec![(status, body)], Duration::ZERO);
+            let bucket = open(&url, &KEY).unwrap();
             let error = bucket.put("object", Vec::new()).await.unwrap_err();
-            server.join().unwrap();
             assert_eq!(crate::http::is_full(&error), is_full, "{error}");
             assert!(with_causes(&error).contains(code), "{error}");
         }
@@ -411,12 +355,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_address_that_has_never_answered_fails_at_once() {
-        let variables = [
-            ("AWS_ENDPOINT_URL", "http://127.0.0.1:1"),
-            ("AWS_ACCESS_KEY_ID", "a"),
-            ("AWS_SECRET_ACCESS_KEY", "b"),
-        ];
-        let said = tokio::time::timeout(Duration::from_secs(20), read(&variables))
+        let said = tokio::time::timeout(Duration::from_secs(20), read("http://127.0.0.1:1", &KEY))
             .await
             .unwrap();
         assert!(said.unwrap_err().contains("Connection refused"));
@@ -424,35 +363,33 @@ mod tests {
 
     #[tokio::test]
     async fn only_silence_ends_a_download() {
-        let (url, _) = server(
-            "a slow and steady answer, byte by byte",
-            Duration::from_millis(40),
-        );
-        let variables = [
-            ("AWS_ENDPOINT_URL", &*url),
-            ("AWS_ACCESS_KEY_ID", "a"),
-            ("AWS_SECRET_ACCESS_KEY", "b"),
-            ("AWS_READ_TIMEOUT", "1s"),
-        ];
-        assert!(read(&variables).await.unwrap().ends_with("byte by byte"));
+        let body = "a slow and steady answer, byte by byte";
+        let (url, _) = server(vec![(200, body.to_owned())], Duration::from_millis(40));
+        let variables = [KEY[0], KEY[1], ("AWS_READ_TIMEOUT", "1s")];
+        assert_eq!(read(&url, &variables).await.unwrap(), body);
     }
 
     #[tokio::test]
     async fn the_metadata_service_is_asked_only_if_the_operator_allows_it() {
         let role = r#"{"AccessKeyId": "OF-ROLE", "SecretAccessKey": "s", "Token": "t", "Expiration": "2999-01-01T00:00:00Z"}"#;
-        let (service, asked) = server(role, Duration::ZERO);
-        let (s3, requests) = server("content", Duration::ZERO);
+        let answers = ["token", "role", role].map(|body| (200, body.to_owned()));
+        let (service, asked) = server(answers.into(), Duration::ZERO);
+        let (s3, requests) = server(vec![(200, "content".to_owned())], Duration::ZERO);
         let mut variables = vec![
-            ("AWS_ENDPOINT_URL", &*s3),
             ("AWS_EC2_METADATA_SERVICE_ENDPOINT", &*service),
             // Also set the library's own variable, so that the test contacts only the local mock, whatever this crate
             // does.
             ("AWS_METADATA_ENDPOINT", &*service),
         ];
-        assert!(read(&variables).await.unwrap_err().contains("no credentials"));
+        assert!(
+            read(&s3, &variables)
+                .await
+                .unwrap_err()
+                .contains("no credentials")
+        );
         assert!(asked.try_recv().is_err());
         variables.push(("AWS_EC2_METADATA_DISABLED", "false"));
-        assert_eq!(read(&variables).await.as_deref(), Ok("content"));
+        assert_eq!(read(&s3, &variables).await.unwrap(), "content");
         assert!(requests.recv().unwrap().contains("Credential=OF-ROLE/"));
     }
 }

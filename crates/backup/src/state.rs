@@ -13,10 +13,10 @@ use minfs_proto::admin::{ReadStateRequest, StateSummary, StoredBlocks};
 use crate::cipher::NOT_AUTHENTIC;
 use crate::content::Lease;
 use crate::manifest::Manifest;
-use crate::objects::{self, Store};
+use crate::place::Store;
 use crate::records::{Reader, Records, Summary};
 use crate::s3::Bucket;
-use crate::{BackupLocation, Error, Result, blocking};
+use crate::{BackupLocation, Error, Result, blocking, objects};
 
 /// The minimum part size for a multipart upload, in bytes. Parts are larger if the upload would exceed S3's limit of
 /// 10,000 parts.

@@ -22,7 +22,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::bundle::folder;
 use crate::directory::TEMPORARY;
-use crate::objects::{Objects, Store};
+use crate::listing::Objects;
+use crate::place::Store;
 use crate::{BackupLocation, Error, Result};
 
 /// How often a lease is renewed.

@@ -6,7 +6,7 @@ use minfs_client::Client;
 use super::bundle::folder;
 use super::lease::Lease;
 use crate::directory::TEMPORARY;
-use crate::objects::Store;
+use crate::place::Store;
 use crate::{BackupLocation, Result, name_at, time_of};
 
 /// Returns the name of the backup to which the object at this path belongs, if any.

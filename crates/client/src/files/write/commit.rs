@@ -22,8 +22,21 @@ use super::upload::{Upload, Written};
 use super::{Result, Work};
 use crate::changes::{checked, finalization, finalized, putting};
 use crate::client::missing_content;
-use crate::files::{Content, Files, TransferError, WriteOptions};
+use crate::files::{Content, Files, TransferError};
 use crate::{Error, Operation, Reason};
+
+/// The options of [`Files::create`] and [`Files::edit`].
+#[derive(Debug, Clone, Default)]
+pub struct WriteOptions {
+    /// A hint for how many bytes will be written. With this hint, the writer reserves only that much quota and buffers
+    /// less data.
+    pub size: Option<u64>,
+    /// The attributes of the new version. Attributes that are not set keep their current values.
+    pub attributes: AttributeChange,
+    /// The version that the file must have at the commit. With `None`, [`Files::create`] replaces any version, and
+    /// [`Files::edit`] requires the version that it opened.
+    pub condition: Option<Condition>,
+}
 
 /// A version that a [`Writer`](super::Writer) has committed.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Defragments a file after the servers have refused a [`Patch`] because the file is too fragmented.
+//! Commits a [`Patch`], and defragments the file if the servers refuse the patch because the file is too fragmented.
 //!
 //! There are two kinds of fragmentation. One patched block can have too many extents, or refer to too many stored
 //! blocks (its *layers*). Or the file can have too many *pieces*, which are ranges of consecutive block ids.
@@ -10,19 +10,25 @@
 //! them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::ready;
 use std::ops::Range;
 
+use bytes::Bytes;
 use minfs_proto::causes::FailureKind;
 use minfs_proto::limits::MAX_LAYERS;
-use minfs_proto::v1::Wishes;
-use minfs_proto::v1::{self, Block, ExpectedBlock, Extent, Write};
+use minfs_proto::v1::{self, Block, ExpectedBlock, Extent, Wishes, Write};
+use tokio::time::sleep;
 
-use super::Result;
-use super::patch::{Patch, Staged, checksum_of, placed, range_of, send};
+use super::patch::{PAUSE, Patch, Staged, checksum_of, placed, range_of, send};
+use super::{Result, Work};
 use crate::files::blocks::{NotStored, Payload};
 use crate::files::read::Listing;
 use crate::files::{Files, Opened, TransferError};
 use crate::{Error, Reason, Session};
+
+/// The maximum number of compactions (defragmentation steps) for one patch. Each compaction reduces the number of the
+/// file's pieces (ranges of consecutive block ids), or simplifies one patched block.
+const MAX_COMPACTIONS: u32 = 2048;
 
 /// The maximum number of consecutive blocks that one compaction rewrites in a file with too many pieces (ranges of
 /// consecutive block ids).
@@ -37,7 +43,7 @@ const UNMERGED: usize = MAX_LAYERS / 2;
 
 /// Records which cheap compactions were already tried for one patch.
 #[derive(Default)]
-pub(super) struct Tried {
+struct Tried {
     /// The file offsets of the patched blocks for which the client has already tried to merge the small underlying
     /// stored blocks into one.
     merged: BTreeSet<u64>,
@@ -55,9 +61,50 @@ fn compaction_for(patch: &Patch) -> Write {
 }
 
 impl Files {
+    /// Applies `patch`, whose content was uploaded as `staged`. If the servers refuse because the file is too
+    /// fragmented, compacts the file and tries again.
+    ///
+    /// # Errors
+    /// Fails if the servers refuse the write, if the session has ended, or if the content must be uploaded again and
+    /// that upload is refused.
+    pub fn commit_patch<'a>(
+        &'a self,
+        session: &'a Session,
+        patch: &'a Patch,
+        mut staged: Staged,
+    ) -> Work<'a, v1::Written> {
+        Box::pin(async move {
+            let (mut compactions, mut tried) = (0, Tried::default());
+            loop {
+                let refusal = match send(session, patch.write.clone(), &staged, patch.time).await {
+                    Err(TransferError::Meta(refusal)) => refusal,
+                    written => return written,
+                };
+                let compacted = match refusal.reason() {
+                    Some(Reason::InlineRefused | Reason::WriteNotOpen) => {
+                        staged = self.stage_patiently(patch).await?;
+                        continue;
+                    }
+                    Some(Reason::Fragmented | Reason::TooManyPieces) if compactions < MAX_COMPACTIONS => {
+                        self.compact(session, patch, &refusal, &mut tried).await
+                    }
+                    _ => return Err(refusal.into()),
+                };
+                match compacted {
+                    Ok(Some(written)) => return Ok(written),
+                    Ok(None) => compactions += 1,
+                    // Another client changed the blocks first, and may have compacted them. Try the patch again.
+                    Err(error) if error.reason() == Some(Reason::ConditionFailed) => (),
+                    Err(error) if error.may_pass() => sleep(PAUSE).await,
+                    Err(error) => return Err(error),
+                }
+            }
+        })
+    }
+
     /// Runs one compaction step to reduce the fragmentation that caused `refusal`. Returns the outcome of `patch` if
     /// the step has also applied the patch, and `None` if the caller must send the patch again.
-    pub(super) async fn compact(
+    async fn compact(
         &self,
         session: &Session,
         patch: &Patch,
@@ -113,23 +160,9 @@ impl Files {
             extents,
             ..block.clone()
         };
-        let (data, mut staged) = (self.read_block(&packed, 0..size).await?, Staged::default());
-        for allocated in self
-            .allocate_for(patch, vec![(size, Wishes::default())], &mut staged)
-            .await?
-        {
-            for (block, within) in placed(&allocated) {
-                let part = data.slice(within.start as usize..within.end as usize);
-                let payload = Payload::new(part);
-                staged.checksums.push(checksum_of(block, &payload));
-                let stored = self.write_block(block.clone(), allocated.replication, payload);
-                stored.await.map_err(NotStored::into_refusal)?;
-            }
-            let ranges = places.iter().cloned();
-            staged
-                .ranges
-                .extend(ranges.map(|(at, within)| range_of(&allocated, Some(at), within)));
-        }
+        let data = self.read_block(&packed, 0..size).await?;
+        let read = |within: Range<u64>| ready(Ok(data.slice(within.start as usize..within.end as usize)));
+        let staged = self.stage_copy(patch, &places, read).await?;
         let mut write = compaction_for(patch);
         write.expected.push(ExpectedBlock {
             offset: start,
@@ -168,24 +201,38 @@ impl Files {
             });
             at = block.offset + block.size;
         }
-        let (mut staged, size) = (Staged::default(), range.end - range.start);
-        for allocated in self
-            .allocate_for(patch, vec![(size, Wishes::default())], &mut staged)
-            .await?
-        {
+        let places = [(range.start, 0..range.end - range.start)];
+        let read = |within: Range<u64>| {
+            opened.read_at(range.start + within.start, (within.end - within.start) as usize)
+        };
+        let staged = self.stage_copy(patch, &places, read).await?;
+        let written = send(session, write, &staged, patch.time).await?;
+        Ok(cut.map(|_| written))
+    }
+
+    /// Stores the bytes that `read` returns in new blocks, one block at a time. `places` divides these bytes into
+    /// consecutive ranges, each with its offset in the file.
+    async fn stage_copy<F: Future<Output = Result<Bytes>>>(
+        &self,
+        patch: &Patch,
+        places: &[(u64, Range<u64>)],
+        read: impl Fn(Range<u64>) -> F,
+    ) -> Result<Staged> {
+        let size = places.last().map_or(0, |(_, within)| within.end);
+        let sizes = vec![(size, Wishes::default())];
+        let mut staged = Staged::default();
+        for allocated in self.allocate_for(patch, sizes, &mut staged).await? {
             for (block, within) in placed(&allocated) {
-                let data = opened.read_at(range.start + within.start, block.size as usize);
-                let payload = Payload::new(data.await?);
+                let payload = Payload::new(read(within).await?);
                 staged.checksums.push(checksum_of(block, &payload));
                 let stored = self.write_block(block.clone(), allocated.replication, payload);
                 stored.await.map_err(NotStored::into_refusal)?;
             }
-            staged
-                .ranges
-                .push(range_of(&allocated, Some(range.start), 0..size));
+            for (at, within) in places.iter().cloned() {
+                staged.ranges.push(range_of(&allocated, Some(at), within));
+            }
         }
-        let written = send(session, write, &staged, patch.time).await?;
-        Ok(cut.map(|_| written))
+        Ok(staged)
     }
 }
 

@@ -32,13 +32,13 @@ mod stream;
 mod upload;
 mod writer;
 
-pub use self::commit::Committed;
+pub use self::commit::{Committed, WriteOptions};
 pub use self::destination::Destination;
 pub use self::patch::{Patch, Staged};
 pub use self::put::Stored;
 pub use self::stream::{Appended, StartedWrite};
 pub use self::upload::Written;
-pub use self::writer::{WriteOptions, Writer};
+pub use self::writer::Writer;
 
 type Result<T, E = super::TransferError> = std::result::Result<T, E>;
 

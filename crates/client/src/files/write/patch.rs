@@ -41,29 +41,24 @@ use minfs_proto::v1::{
 };
 use tokio::time::sleep;
 
-use super::compact::Tried;
 use super::spans::{Span, allocations, bytes_of};
 use super::{Result, Work};
 use crate::changes::allocated;
 use crate::client::missing_content;
+use crate::files::Files;
 use crate::files::blocks::{NotStored, Payload};
 use crate::files::open_writes::OpenWrite;
-use crate::files::{Files, TransferError};
-use crate::{Operation, Outcome, Reason, Session};
+use crate::{Operation, Outcome, Session};
 
 /// The maximum number of bytes that a patch sends inline through the Raft log instead of to DataServers.
 const MAX_INLINE: u64 = 16 << 10;
 
 /// The pause before a failed upload or compaction of a patch is retried.
-const PAUSE: Duration = Duration::from_millis(500);
+pub(super) const PAUSE: Duration = Duration::from_millis(500);
 
 /// How many times staging is tried while DataServers report full disks. The leader learns of a full disk only with the
 /// DataServer's next heartbeat.
 const TRIES_WHEN_FULL: u32 = 2;
-
-/// The maximum number of compactions (defragmentation steps) for one patch. Each compaction reduces the number of the
-/// file's pieces (ranges of consecutive block ids), or simplifies one patched block.
-const MAX_COMPACTIONS: u32 = 2048;
 
 /// A change of a file's content that happens in one step.
 #[derive(Clone, Debug, Default)]
@@ -110,7 +105,8 @@ impl Files {
     /// Retries temporary failures without a time limit. Several patches can be staged concurrently.
     ///
     /// # Errors
-    /// Fails if the servers refuse the blocks, for example with [`Reason::QuotaExceeded`] or [`Reason::NoSpace`].
+    /// Fails if the servers refuse the blocks, for example with [`crate::Reason::QuotaExceeded`] or
+    /// [`crate::Reason::NoSpace`].
     pub fn stage<'a>(&'a self, patch: &'a Patch) -> Work<'a, Staged> {
         Box::pin(async move {
             let spans = Span::all(&patch.content);
@@ -139,47 +135,6 @@ impl Files {
     /// Fails if the servers refuse the blocks, and also on temporary failures such as unavailable servers.
     pub fn try_stage<'a>(&'a self, patch: &'a Patch) -> Work<'a, Staged> {
         Box::pin(async move { Ok(self.stage_once(patch, None).await?) })
-    }
-
-    /// Applies `patch`, whose content was uploaded as `staged`. If the servers refuse because the file is too
-    /// fragmented, compacts the file and tries again.
-    ///
-    /// # Errors
-    /// Fails if the servers refuse the write, if the session has ended, or if the content must be uploaded again and
-    /// that upload is refused.
-    pub fn commit_patch<'a>(
-        &'a self,
-        session: &'a Session,
-        patch: &'a Patch,
-        mut staged: Staged,
-    ) -> Work<'a, v1::Written> {
-        Box::pin(async move {
-            let (mut compactions, mut tried) = (0, Tried::default());
-            loop {
-                let refusal = match send(session, patch.write.clone(), &staged, patch.time).await {
-                    Err(TransferError::Meta(refusal)) => refusal,
-                    written => return written,
-                };
-                let compacted = match refusal.reason() {
-                    Some(Reason::InlineRefused | Reason::WriteNotOpen) => {
-                        staged = self.stage_patiently(patch).await?;
-                        continue;
-                    }
-                    Some(Reason::Fragmented | Reason::TooManyPieces) if compactions < MAX_COMPACTIONS => {
-                        self.compact(session, patch, &refusal, &mut tried).await
-                    }
-                    _ => return Err(refusal.into()),
-                };
-                match compacted {
-                    Ok(Some(written)) => return Ok(written),
-                    Ok(None) => compactions += 1,
-                    // Another client changed the blocks first, and may have compacted them. Try the patch again.
-                    Err(error) if error.reason() == Some(Reason::ConditionFailed) => (),
-                    Err(error) if error.may_pass() => sleep(PAUSE).await,
-                    Err(error) => return Err(error),
-                }
-            }
-        })
     }
 
     pub(crate) async fn stage_patiently(&self, patch: &Patch) -> Result<Staged> {

@@ -13,11 +13,11 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use futures::FutureExt;
 
-use minfs_proto::v1::{AttributeChange, Condition, Target};
+use minfs_proto::v1::Target;
 use tokio::io::{AsyncSeek, AsyncWrite};
 use tokio::task::JoinSet;
 
-use super::commit::{Commit, Committed};
+use super::commit::{Commit, Committed, WriteOptions};
 use super::draft::Draft;
 use super::{Destination, Result, Work};
 use crate::Error;
@@ -27,19 +27,6 @@ use crate::files::{Files, TransferError};
 
 /// The maximum number of bytes that one write step copies from the caller's buffer.
 const PIECE: usize = 1 << 20;
-
-/// The options of [`Files::create`] and [`Files::edit`].
-#[derive(Debug, Clone, Default)]
-pub struct WriteOptions {
-    /// A hint for how many bytes will be written. With this hint, the writer reserves only that much quota and buffers
-    /// less data.
-    pub size: Option<u64>,
-    /// The attributes of the new version. Attributes that are not set keep their current values.
-    pub attributes: AttributeChange,
-    /// The version that the file must have at the commit. With `None`, [`Files::create`] replaces any version, and
-    /// [`Files::edit`] requires the version that it opened.
-    pub condition: Option<Condition>,
-}
 
 /// Writes one version of a file. Nobody sees a byte of it before [`Self::commit`]. **A writer that is dropped changes nothing**, and
 /// gives up its blocks.
