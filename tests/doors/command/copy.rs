@@ -122,7 +122,7 @@ const CASES: &str = "
 ";
 
 /// All directories (`None`) and files (with their content) below `root`.
-fn tree(root: &Path) -> Vec<(String, Option<String>)> {
+pub(super) fn tree(root: &Path) -> Vec<(String, Option<String>)> {
     let mut found = Vec::new();
     for entry in fs::read_dir(root).unwrap().map(Result::unwrap) {
         let name = entry.file_name().into_string().unwrap();
@@ -158,16 +158,11 @@ async fn remote_tree(scene: &TestEnv, before: u64) -> Vec<(String, Option<String
 fn model(words: &[&str]) -> (bool, Vec<(String, Option<String>)>) {
     let root = TempDir::new().unwrap();
     for (path, content) in BEFORE {
-        write_to(root.path(), path, content);
+        root.path().write(path, content);
     }
     let mut cp = std::process::Command::new("cp");
     let cp = cp.args(words).current_dir(root.path()).output().unwrap();
     (cp.status.success(), tree(&root.path().join("d")))
-}
-
-fn write_to(root: &Path, path: &str, content: &str) {
-    fs::create_dir_all(root.join(path).parent().unwrap()).unwrap();
-    fs::write(root.join(path), content).unwrap();
 }
 
 /// Runs every case and compares with `cp`. The arguments say whether sources (`s`) and destinations (`d`) are
@@ -185,7 +180,7 @@ async fn compare_with_cp(sources: &str, destinations: &str) {
         }
         let (remote, here): (Vec<_>, _) = BEFORE.into_iter().partition(|(path, _)| !side(path).is_empty());
         for (path, content) in here {
-            write_to(scene.root.path(), path, content);
+            scene.write(path, content);
         }
         scene.begin_with(&remote);
         let before = scene

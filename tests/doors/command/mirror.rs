@@ -2,19 +2,9 @@
 
 use super::*;
 
-fn write(root: &Path, file: &str) {
-    let path = root.join(file);
-    fs::create_dir_all(path.parent().unwrap()).unwrap();
-    fs::write(path, b"content is not copied").unwrap();
-}
-
-/// a/ a/b/ a/b/f1 a/f2 a-b c/ (the order by name differs from the order by path)
 fn small_tree() -> TempDir {
     let root = TempDir::new().unwrap();
-    write(root.path(), "a/b/f1");
-    write(root.path(), "a/f2");
-    write(root.path(), "a-b");
-    fs::create_dir(root.path().join("c")).unwrap();
+    root.path().write_small_tree();
     root
 }
 
@@ -160,7 +150,8 @@ async fn unsupported_entries_are_skipped_and_counted() {
 async fn deep_and_wide_trees_are_mirrored() {
     let root = TempDir::new().unwrap();
     let deep: Vec<String> = (0..60).map(|depth| format!("d{depth}")).collect();
-    write(root.path(), &format!("{}/bottom", deep.join("/")));
+    root.path()
+        .write(&format!("{}/bottom", deep.join("/")), "content is not copied");
     fs::create_dir(root.path().join("wide")).unwrap();
     for i in 0..3000 {
         fs::write(root.path().join(format!("wide/{i:04}")), b"").unwrap();

@@ -19,30 +19,17 @@ mod transfer;
 mod users;
 
 use std::fs;
-use std::io::{self, Write};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
 
 use clap::Parser;
 use futures::future::LocalBoxFuture;
 use minfs_cli::{Arguments, Environment, Exit, Output, run};
+use minfs_client::testing::local::{LocalFiles, Sink};
 use minfs_client::{Client, Kind, Options};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::servers::{Cluster, connect, create, file};
-
-#[derive(Clone, Default)]
-struct Sink(Arc<Mutex<Vec<u8>>>);
-
-impl Write for Sink {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().unwrap().write(bytes)
-    }
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
 
 /// Runs a command. Returns its exit code and its output.
 fn execute(server: &str, arguments: Arguments) -> LocalBoxFuture<'static, (Exit, String)> {
@@ -53,8 +40,7 @@ fn execute(server: &str, arguments: Arguments) -> LocalBoxFuture<'static, (Exit,
     Box::pin(async move {
         let sink = Sink::default();
         let exit = run(arguments, &environment, &mut Output::new(Box::new(sink.clone()))).await;
-        let printed = std::mem::take(&mut *sink.0.lock().unwrap());
-        (exit, String::from_utf8(printed).unwrap())
+        (exit, sink.text())
     })
 }
 
@@ -114,31 +100,6 @@ impl TestEnv {
         now.to_rfc3339_opts(chrono::SecondsFormat::Millis, true)
     }
 
-    fn local(&self, name: &str) -> String {
-        format!("{}/{name}", local(&self.root))
-    }
-
-    /// Writes a local file and returns its path.
-    fn write(&self, name: &str, content: &str) -> String {
-        let path = self.root.path().join(name);
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(&path, content).unwrap();
-        self.local(name)
-    }
-
-    fn read(&self, name: &str) -> String {
-        fs::read_to_string(self.root.path().join(name)).unwrap()
-    }
-
-    /// The names in the local directory, including hidden ones.
-    fn names(&self) -> Vec<String> {
-        let entries = fs::read_dir(self.root.path()).unwrap();
-        let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
-        let mut names: Vec<String> = names.collect();
-        names.sort();
-        names
-    }
-
     async fn minfs(&self, arguments: &[&str]) -> (Exit, String) {
         execute(&self.cluster.addr, parse(arguments).unwrap()).await
     }
@@ -153,6 +114,12 @@ impl TestEnv {
         let (exit, printed) = self.minfs(&["cat", path]).await;
         assert_eq!(exit, Exit::Ok, "{path}");
         printed
+    }
+}
+
+impl LocalFiles for TestEnv {
+    fn directory(&self) -> &Path {
+        self.root.path()
     }
 }
 

@@ -36,16 +36,11 @@ const CASES: &str = "
 
 /// Everything below `root`, directories with a slash at the end.
 fn tree(root: &Path) -> Vec<String> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(root).unwrap().map(Result::unwrap) {
-        let name = entry.file_name().into_string().unwrap();
-        if entry.path().is_dir() {
-            found.extend(tree(&entry.path()).iter().map(|below| format!("{name}/{below}")));
-            found.push(format!("{name}/"));
-        } else {
-            found.push(format!("{name}={}", fs::read_to_string(entry.path()).unwrap()));
-        }
-    }
+    let shown = copy::tree(root).into_iter().map(|(path, content)| match content {
+        Some(content) => format!("{path}={content}"),
+        None => format!("{path}/"),
+    });
+    let mut found: Vec<_> = shown.collect();
     found.sort();
     found
 }

@@ -11,17 +11,6 @@ impl TestCluster {
         let new = blocks.filter(|block| before.iter().all(|old| old.id != block.id));
         new.map(|block| block.size as usize).sum()
     }
-
-    /// All blocks but the last one are full, so old clients find every byte.
-    fn assert_even(&self) {
-        let blocks = self.cluster.blocks("/f");
-        let (last, before) = blocks.split_last().unwrap();
-        assert!(
-            before.iter().all(|block| block.size == BLOCK as u64),
-            "{blocks:?}"
-        );
-        assert!(last.size > 0);
-    }
 }
 
 fn content(bytes: &[u8]) -> Content {
@@ -45,7 +34,7 @@ async fn a_file_grows_and_shrinks_and_only_what_changes_is_written() {
         assert!(test.get("/f").await.unwrap() == expected, "{number}");
         assert!(test.written_since(&before) < length + BLOCK);
         before = test.cluster.blocks("/f");
-        test.assert_even();
+        assert_even(&test.cluster.blocks("/f"), BLOCK);
     }
     for (offset, length) in [
         (0, 1),
@@ -63,7 +52,7 @@ async fn a_file_grows_and_shrinks_and_only_what_changes_is_written() {
         expected[offset..offset + length].fill(99);
         assert_eq!(size, expected.len() as u64);
         assert!(test.get("/f").await.unwrap() == expected, "{offset}");
-        test.assert_even();
+        assert_even(&test.cluster.blocks("/f"), BLOCK);
     }
     for length in [9 * BLOCK + 1, 9 * BLOCK, 100, 0] {
         files.truncate("/f", length as u64).await.unwrap();

@@ -7,11 +7,12 @@ mod edit;
 mod session;
 mod together;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
 use minfs_client::files::{Content, Files, Stored, TransferError, TransferOptions};
+use minfs_client::testing::transfers::*;
 use minfs_client::{Error, Kind, Options, Reason};
 use tempfile::TempDir;
 
@@ -45,49 +46,16 @@ impl TestCluster {
             cluster,
         }
     }
-
-    fn local(&self, name: &str) -> PathBuf {
-        self.directory.path().join(name)
-    }
-
-    async fn put(&self, bytes: &[u8], remote: &str) -> Result<Stored, TransferError> {
-        let source = Box::new(io::Cursor::new(bytes.to_vec()));
-        let content = Content::new(source, Some(bytes.len() as u64), "content");
-        self.files.put(content, remote, &|_| ()).await
-    }
-
-    async fn get(&self, remote: &str) -> Result<Vec<u8>, TransferError> {
-        let local = self.local("fetched");
-        let _ = fs::remove_file(&local);
-        let fetched = self.files.get(remote, &local, &|_| ()).await;
-        match &fetched {
-            Ok(fetched) => assert_eq!(fetched.size, fs::metadata(&local).unwrap().len()),
-            Err(_) => assert_eq!(self.names(), [""; 0], "nothing is left"),
-        }
-        fetched.map(|_| fs::read(&local).unwrap())
-    }
-
-    fn names(&self) -> Vec<String> {
-        let entries = fs::read_dir(self.directory.path()).unwrap();
-        entries
-            .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-            .collect()
-    }
 }
 
-/// Bytes that differ from block to block.
-fn bytes(length: usize) -> Vec<u8> {
-    let mut state = 1u32;
-    let mut next = || {
-        state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-        (state >> 24) as u8
-    };
-    (0..length).map(|_| next()).collect()
-}
+impl Transfers for TestCluster {
+    fn directory(&self) -> &Path {
+        self.directory.path()
+    }
 
-fn md5(bytes: &[u8]) -> String {
-    use md5::Digest;
-    minfs_security::hex(&md5::Md5::digest(bytes))
+    fn files(&self) -> &Files {
+        &self.files
+    }
 }
 
 // --- Writing ---

@@ -1,16 +1,8 @@
 //! Many small files at once.
 
 use futures::future::join_all;
-use minfs_client::files::Fetched;
 
 use super::*;
-
-/// Small files with different content.
-fn many(count: usize) -> Vec<(String, Vec<u8>)> {
-    (0..count)
-        .map(|n| (format!("/f{n}"), bytes(100 + 37 * n)))
-        .collect()
-}
 
 impl TestCluster {
     async fn busy() -> Self {
@@ -19,26 +11,6 @@ impl TestCluster {
             ..TransferOptions::default()
         };
         Self::with(Cluster::shared(), options).await
-    }
-
-    async fn put_all(&self, files: &[(String, Vec<u8>)]) -> Vec<Result<Stored, TransferError>> {
-        join_all(files.iter().map(|(path, content)| self.put(content, path))).await
-    }
-
-    async fn read_all(&self, files: &[(String, Vec<u8>)]) -> Vec<Result<Fetched, TransferError>> {
-        let read = files.iter().map(|(path, _)| {
-            self.files
-                .read_to(path, io::sink(), Path::new("nowhere"), &|_| ())
-        });
-        join_all(read).await
-    }
-}
-
-/// Each file is read back verified.
-fn assert_same(files: &[(String, Vec<u8>)], fetched: Vec<Result<Fetched, TransferError>>) {
-    for ((path, content), fetched) in files.iter().zip(fetched) {
-        let fetched = fetched.unwrap();
-        assert!(fetched.verified && fetched.md5 == md5(content), "{path}");
     }
 }
 

@@ -3,12 +3,13 @@
 //! A directory that exists on one side only is still read, so that every missing name is printed. Entries
 //! that `mirror` skips are not compared, so there are no differences after a mirror.
 
-use std::cmp::Ordering;
-use std::ops::ControlFlow;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use minfs_client::Client;
+use futures::TryStreamExt;
+use minfs_client::tree::walk;
+use minfs_client::{Client, Node};
 use serde::Serialize;
 use serde_json::json;
 
@@ -17,7 +18,6 @@ use crate::shared::glob::leads_nowhere;
 use crate::shared::local::{self, Kind, Listing, Skipped};
 use crate::shared::options::Jobs;
 use crate::shared::output::{Output, join, printable};
-use crate::shared::walk;
 
 /// One difference between the local tree and the tree in the cluster. `path` is relative to the roots of the trees.
 #[derive(Debug, Serialize)]
@@ -95,12 +95,11 @@ impl Diff {
         let mut names = 0;
         let mut all = Vec::new();
         let mut skipped = Skipped::default();
-        walk::in_order(root, jobs, visit, |compared: Compared| {
+        let mut directories = walk(root, jobs, visit);
+        while let Some(compared) = directories.try_next().await? {
             names += compared.names;
             found += compared.differences.len();
-            skipped.symlinks += compared.skipped.symlinks;
-            skipped.special_files += compared.skipped.special_files;
-            skipped.non_utf8_names.extend(compared.skipped.non_utf8_names);
+            skipped.add(compared.skipped);
             if out.json() {
                 all.extend(compared.differences);
             } else {
@@ -109,12 +108,9 @@ impl Diff {
                 }
             }
             if out.closed() {
-                ControlFlow::Break(())
-            } else {
-                ControlFlow::Continue(())
+                break;
             }
-        })
-        .await?;
+        }
         if out.json() {
             out.document(&json!({"differences": all, "compared": names, "skipped": skipped}));
         } else if let Some(skipped) = skipped.sentence() {
@@ -160,7 +156,7 @@ async fn list_local(root: &Path, path: &str) -> Result<Listing, Failure> {
     listing.map_err(|source| local_failure(directory, source))
 }
 
-async fn list_remote(client: &Client, root: &str, path: &str) -> Result<Vec<(String, Kind)>, Failure> {
+async fn list_remote(client: &Client, root: &str, path: &str) -> Result<Vec<Node>, Failure> {
     let directory = if path.is_empty() {
         root.to_string()
     } else {
@@ -171,45 +167,29 @@ async fn list_remote(client: &Client, root: &str, path: &str) -> Result<Vec<(Str
         Err(error) if leads_nowhere(&error) && !path.is_empty() => Vec::new(),
         nodes => nodes?,
     };
-    let mut nodes: Vec<_> = nodes
-        .into_iter()
-        .map(|node| {
-            let kind = Kind::of_node(&node);
-            (node.name, kind)
-        })
-        .collect();
-    // The MetaServers already sort listings by name, but the comparison must not depend on that.
-    nodes.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
     Ok(nodes)
 }
 
-/// Compares the two sorted listings of the directory at `path`.
-fn compare(path: &str, here: Listing, there: Vec<(String, Kind)>) -> (Compared, Vec<Location>) {
+/// Compares the two listings of the directory at `path`.
+fn compare(path: &str, here: Listing, there: Vec<Node>) -> (Compared, Vec<Location>) {
     let mut compared = Compared::default();
     compared.skipped.non_utf8_names = here.non_utf8;
     let mut below = Vec::new();
-    let mut here = here.entries.into_iter().peekable();
-    let mut there = there.into_iter().peekable();
-    loop {
-        let order = match (here.peek(), there.peek()) {
-            (None, None) => break,
-            (Some(_), None) => Ordering::Less,
-            (None, Some(_)) => Ordering::Greater,
-            (Some((local, _)), Some((remote, _))) => local.cmp(remote),
-        };
-        let local = if order.is_le() { here.next() } else { None };
-        let remote = if order.is_ge() { there.next() } else { None };
+    let mut kinds = BTreeMap::new();
+    for (name, kind) in here.entries {
+        kinds.insert(name, (Some(kind), None));
+    }
+    for node in there {
+        let kind = Kind::of_node(&node);
+        kinds.entry(node.name).or_default().1 = Some(kind);
+    }
+    for (name, (local, remote)) in kinds {
         compared.names += 1;
-        let name = match (&local, &remote) {
-            (Some((name, _)), _) | (None, Some((name, _))) => name,
-            (None, None) => break,
-        };
         let path = if path.is_empty() {
-            name.clone()
+            name
         } else {
             format!("{path}/{name}")
         };
-        let (local, remote) = (local.map(|(_, kind)| kind), remote.map(|(_, kind)| kind));
         let location = Location {
             path: path.clone(),
             here: local == Some(Kind::Directory),

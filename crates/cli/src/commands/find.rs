@@ -5,6 +5,8 @@ use std::ops::{ControlFlow, RangeInclusive};
 
 use chrono::Local;
 use clap::{Args, ValueEnum};
+use futures::TryStreamExt;
+use minfs_client::tree::walk;
 use minfs_client::{Client, Error, Kind, Node};
 use minfs_daemon::times::parse_time;
 use minfs_daemon::values::parse_bytes;
@@ -17,7 +19,7 @@ use crate::shared::moment::At;
 use crate::shared::options::Jobs;
 use crate::shared::output::{Output, Units, join, name_of};
 use crate::shared::pattern::{translate, whole};
-use crate::shared::{glob, local, walk};
+use crate::shared::{glob, local};
 
 /// The options that may also be written with a single dash, as in GNU find.
 const GNU: &str = "name iname type size newer newermt mtime mmin mindepth maxdepth print print0 ls";
@@ -222,7 +224,12 @@ impl Find {
             }
             if enters {
                 let visit = |(directory, depth)| self.visit(&client, directory, depth);
-                walk::in_order((path, 1), self.jobs.get(), visit, &mut print).await?;
+                let mut directories = walk((path, 1), self.jobs.get(), visit);
+                while let Some(entries) = directories.try_next().await? {
+                    if print(entries).is_break() {
+                        break;
+                    }
+                }
             }
         }
         out.if_json(&json!({ "entries": all }));

@@ -2,18 +2,18 @@
 //!
 //! A directory is fetched and printed page by page, so it may have any number of entries.
 
-use std::ops::ControlFlow;
-
 use clap::{ArgAction, Args};
+use futures::TryStreamExt;
+use minfs_client::tree::walk;
 use minfs_client::{Client, Error, Kind, Moment, Pages, Reason, Version};
 use serde_json::json;
 
 use crate::shared::failure::{Exit, Failure, exit_of};
+use crate::shared::glob;
 use crate::shared::listing::{ListingRow, Printer};
 use crate::shared::moment::At;
 use crate::shared::options::Jobs;
 use crate::shared::output::{Output, Units, printable};
-use crate::shared::{glob, walk};
 
 /// List directories, as they are now or were at an earlier time, or list their deleted entries
 #[derive(Debug, Args)]
@@ -221,19 +221,17 @@ async fn list_tree(
         Ok::<_, Error>((entries, below))
     };
     let mut all = Vec::new();
-    walk::in_order(path.to_string(), jobs, visit, |entries| {
+    let mut directories = walk(path.to_string(), jobs, visit);
+    while let Some(entries) = directories.try_next().await? {
         if out.json() {
             all.extend(entries);
         } else {
             printer.print(out, &entries, |entry| &entry.path);
         }
         if out.closed() {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
+            break;
         }
-    })
-    .await?;
+    }
     out.if_json(&json!({"path": path, "entries": all}));
     Ok(Exit::Ok)
 }

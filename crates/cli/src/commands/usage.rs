@@ -1,6 +1,7 @@
 //! `du`, `df`, `quota`: how much space files take, and how much there is.
 
 use clap::Args;
+use futures::TryStreamExt;
 use minfs_client::proto::refusals;
 use minfs_client::{Client, Error, Kind, Moment, Quota};
 use minfs_daemon::values::parse_bytes;
@@ -11,7 +12,7 @@ use crate::shared::failure::{Exit, Failure};
 use crate::shared::glob;
 use crate::shared::moment::At;
 use crate::shared::output::{Output, Units, join, printable, quota_document, time};
-use crate::shared::tree::Tree;
+use crate::shared::tree::pages_below;
 
 /// Show the size of directories in bytes
 ///
@@ -75,14 +76,14 @@ impl Du {
     /// Walks the tree at `path`. Without `--at`, returns the total of each subdirectory, as the servers maintain it.
     /// With `--at`, returns a single total for `path`, added up from its files.
     async fn walk(&self, client: &Client, path: &str) -> Result<Vec<Total>, Failure> {
-        let mut tree = Tree::below(client, path);
+        let mut tree = pages_below(client, path);
         let mut totals = Vec::new();
         let mut whole = Total {
             path: path.to_owned(),
             bytes: 0,
             files: 0,
         };
-        while let Some((directory, nodes)) = tree.next().await? {
+        while let Some((directory, nodes)) = tree.try_next().await? {
             for node in nodes {
                 whole.files += 1;
                 if node.kind() != Kind::Directory {

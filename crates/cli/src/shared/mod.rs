@@ -26,4 +26,3 @@ pub(crate) mod size_change;
 pub(crate) mod stand_ins;
 pub(crate) mod stdin;
 pub(crate) mod tree;
-pub(crate) mod walk;

@@ -2,19 +2,9 @@
 
 use super::*;
 
-fn write(root: &Path, file: &str) {
-    let path = root.join(file);
-    fs::create_dir_all(path.parent().unwrap()).unwrap();
-    fs::write(path, b"content is not copied").unwrap();
-}
-
-/// a/ a/b/ a/b/f1 a/f2 a-b c/ (the order by name differs from the order by path)
 fn small_tree() -> TempDir {
     let root = TempDir::new().unwrap();
-    write(root.path(), "a/b/f1");
-    write(root.path(), "a/f2");
-    write(root.path(), "a-b");
-    fs::create_dir(root.path().join("c")).unwrap();
+    root.path().write_small_tree();
     root
 }
 
@@ -22,7 +12,7 @@ fn small_tree() -> TempDir {
 async fn a_mirror_sends_many_requests_at_once() {
     let root = TempDir::new().unwrap();
     for i in 0..32 {
-        write(root.path(), &format!("f{i}"));
+        root.path().write(&format!("f{i}"), "content is not copied");
     }
     let cluster = Cluster::default();
     let server = cluster.serve();
@@ -35,7 +25,8 @@ async fn a_mirror_sends_many_requests_at_once() {
 async fn a_mirror_survives_a_server_crash_and_lost_answers() {
     let root = TempDir::new().unwrap();
     for i in 0..400 {
-        write(root.path(), &format!("d{}/f{i}", i % 7));
+        root.path()
+            .write(&format!("d{}/f{i}", i % 7), "content is not copied");
     }
     let cluster = Cluster::default();
     let (first, second) = (cluster.serve(), cluster.serve());

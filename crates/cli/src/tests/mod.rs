@@ -8,13 +8,12 @@ mod members;
 mod mirror;
 mod transfer;
 
-use std::cell::Cell;
 use std::fs;
 use std::io::Write;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use minfs_client::testing::local::{LocalFiles, Sink};
 use minfs_client::testing::{Cluster, DeadAddress, Fault, Server};
 use minfs_client::{Kind, Source};
 use minfs_proto::admin::{GetNodeStatusResponse, Member, Role};
@@ -23,19 +22,6 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::*;
-use crate::shared::walk;
-
-#[derive(Clone, Default)]
-struct Sink(Arc<Mutex<Vec<u8>>>);
-
-impl Write for Sink {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().unwrap().write(bytes)
-    }
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
 
 /// A closed pipe.
 struct Gone;
@@ -60,8 +46,7 @@ async fn minfs_at(servers: &str, arguments: &[&str]) -> (Exit, String) {
     // Box the future. In a debug build, the futures of all commands of a test would otherwise overflow the stack.
     let exit = Box::pin(run(arguments, &environment, &mut out)).await;
     out.finish().unwrap();
-    let printed = String::from_utf8(std::mem::take(&mut *sink.0.lock().unwrap())).unwrap();
-    (exit, printed)
+    (exit, sink.text())
 }
 
 async fn minfs(server: &Server, arguments: &[&str]) -> (Exit, String) {
@@ -201,42 +186,4 @@ async fn directories_are_listed_in_parallel() {
     server.gate("/t/", 8);
     let (exit, printed) = minfs(&server, &["ls", "-R", "/t", "--jobs", "8"]).await;
     assert_eq!((exit, lines(&printed).len()), (Exit::Ok, 16));
-}
-
-#[tokio::test]
-async fn a_walk_respects_its_job_limit_and_stops_at_an_error() {
-    let (running, most) = (Cell::new(0), Cell::new(0));
-    let visit = async |depth: u32| {
-        running.set(running.get() + 1);
-        most.set(most.get().max(running.get()));
-        tokio::task::yield_now().await;
-        running.set(running.get() - 1);
-        match depth {
-            0..5 => Ok((depth, vec![depth + 1; 4])),
-            5 => Ok((depth, Vec::new())),
-            _ => Err("too deep"),
-        }
-    };
-    let mut seen = Vec::new();
-    let emit = |depth| {
-        seen.push(depth);
-        std::ops::ControlFlow::Continue(())
-    };
-    walk::in_order(0, 7, visit, emit).await.unwrap();
-    assert_eq!(seen.len(), 1 + 4 + 16 + 64 + 256 + 1024);
-    assert_eq!(seen[..8], [0, 1, 2, 3, 4, 5, 5, 5]);
-    assert!(most.get() <= 8, "{}", most.get());
-
-    let visit = async |directory: u32| match directory {
-        0 => Ok((0, vec![1, 2, 3])),
-        2 => Err("no"),
-        other => Ok((other, Vec::new())),
-    };
-    let mut seen = Vec::new();
-    let result = walk::in_order(0, 4, visit, |directory| {
-        seen.push(directory);
-        std::ops::ControlFlow::Continue(())
-    });
-    assert_eq!(result.await, Err("no"));
-    assert_eq!(seen, [0, 1], "what comes before the error was emitted");
 }

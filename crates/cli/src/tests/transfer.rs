@@ -24,37 +24,18 @@ impl TestEnv {
         }
     }
 
-    pub(super) fn local(&self, name: &str) -> String {
-        format!("{}/{name}", local(&self.root))
-    }
-
-    /// Writes a local file and returns its path.
-    pub(super) fn write(&self, name: &str, content: &str) -> String {
-        let path = self.root.path().join(name);
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(&path, content).unwrap();
-        self.local(name)
-    }
-
-    pub(super) fn read(&self, name: &str) -> String {
-        fs::read_to_string(self.root.path().join(name)).unwrap()
-    }
-
-    /// The names in the local directory, including hidden ones.
-    pub(super) fn names(&self) -> Vec<String> {
-        let entries = fs::read_dir(self.root.path()).unwrap();
-        let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
-        let mut names: Vec<String> = names.collect();
-        names.sort();
-        names
-    }
-
     pub(super) async fn minfs(&self, arguments: &[&str]) -> (Exit, String) {
         minfs(&self.server, arguments).await
     }
 
     pub(super) async fn json(&self, arguments: &[&str]) -> (Exit, Value) {
         json(&self.server, arguments).await
+    }
+}
+
+impl LocalFiles for TestEnv {
+    fn directory(&self) -> &Path {
+        self.root.path()
     }
 }
 

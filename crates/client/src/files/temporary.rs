@@ -234,6 +234,7 @@ mod tests {
 
     use super::*;
     use crate::files::time_of;
+    use crate::testing::local::names_in;
 
     fn beside(target: &Path) -> io::Result<TemporaryFile> {
         TemporaryFile::beside(&LocalPath::new(target))
@@ -247,15 +248,6 @@ mod tests {
         }
     }
 
-    fn names(directory: &Path) -> Vec<String> {
-        let entries = fs::read_dir(directory).unwrap();
-        let mut names: Vec<String> = entries
-            .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-            .collect();
-        names.sort();
-        names
-    }
-
     #[test]
     fn the_file_appears_only_when_it_is_complete() {
         let directory = tempfile::tempdir().unwrap();
@@ -264,7 +256,7 @@ mod tests {
         temporary.file().unwrap().write_all(b"new").unwrap();
         assert!(!target.exists());
         drop(temporary);
-        assert_eq!(names(directory.path()), [""; 0]);
+        assert_eq!(names_in(directory.path()), [""; 0]);
 
         let temporary = beside(&target).unwrap();
         temporary.file().unwrap().write_all(b"new").unwrap();
@@ -272,7 +264,7 @@ mod tests {
             .persist(&node(0o751, 1_000_000_000_123), Preserve::Time)
             .unwrap();
         assert_eq!(fs::read(&target).unwrap(), b"new");
-        assert_eq!(names(directory.path()), ["f"]);
+        assert_eq!(names_in(directory.path()), ["f"]);
         let metadata = fs::metadata(&target).unwrap();
         assert_eq!(metadata.permissions().mode() & 0o7777, 0o751);
         assert_eq!(metadata.modified().unwrap(), time_of(1_000_000_000_123));
@@ -287,7 +279,7 @@ mod tests {
         temporary.file().unwrap().write_all(b"new").unwrap();
         temporary.persist(&node(0o644, 0), Preserve::Time).unwrap();
         assert_eq!(fs::read(&target).unwrap(), b"new");
-        assert_eq!(names(directory.path()), ["f"]);
+        assert_eq!(names_in(directory.path()), ["f"]);
     }
 
     #[test]
@@ -298,7 +290,7 @@ mod tests {
         fs::set_permissions(&real, Permissions::from_mode(0o640)).unwrap();
         std::os::unix::fs::symlink("real", &link).unwrap();
         let temporary = beside(&link).unwrap();
-        assert!(names(directory.path())[0].starts_with(".real.minfs-"));
+        assert!(names_in(directory.path())[0].starts_with(".real.minfs-"));
         let while_written = temporary.file().unwrap().metadata().unwrap();
         assert_eq!(while_written.permissions().mode() & 0o777, 0o600);
         temporary

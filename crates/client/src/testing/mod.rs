@@ -7,7 +7,9 @@
 
 mod calls;
 mod data_server;
+pub mod local;
 mod state;
+pub mod transfers;
 
 use std::collections::VecDeque;
 use std::convert::Infallible;

@@ -57,6 +57,7 @@ mod readable;
 mod refill;
 mod run;
 mod undo;
+mod walk;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,6 +68,7 @@ use minfs_proto::v1::{Copy, Delete, SetAttributes};
 pub use self::listing::{Listing, Next, Pair, Since, is_folder};
 use self::listing::{has_lost_object, own_attributes};
 pub use self::undo::{Undone, undo};
+pub use self::walk::walk;
 use crate::{AttributeChange, Client, Error, Kind, Moment, Operation, Result, Target};
 
 /// The name prefix of temporary snapshots, which keep the source moment readable while a plan runs.

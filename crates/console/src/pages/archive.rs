@@ -5,13 +5,13 @@ use std::io;
 
 use bytes::Bytes;
 use futures::channel::mpsc;
-use futures::{SinkExt, Stream, TryStreamExt};
+use futures::{SinkExt, Stream, StreamExt, TryStreamExt, stream};
 use minfs_client::files::{Files, TransferError};
 use minfs_client::names::unescape;
 use minfs_client::proto::object_keys::UPLOADS;
 use minfs_client::proto::v1::Special;
-use minfs_client::tree::{Listing, Next};
-use minfs_client::{Error, Kind, Node};
+use minfs_client::tree::{Listing, Next, walk};
+use minfs_client::{Client, Error, Kind, Node};
 use tar::{Builder, EntryType, Header};
 
 use crate::place::PageLocation;
@@ -54,22 +54,16 @@ async fn write(
     sender: &mut Sender,
 ) -> io::Result<()> {
     let mut send = async |piece: Bytes| sender.send(Ok(piece)).await.map_err(io::Error::other);
-    let (mut first, mut folders) = (Some(first), Vec::new());
-    while let Some((place, listed)) = match first.take() {
-        None => next(&mut folders).await.map_err(io::Error::other)?,
-        first => first,
-    } {
+    let client = files.client();
+    let is_folder = first.1.kind() == Kind::Directory;
+    let below = is_folder.then(|| walk(open(client, &first.0), 1, |folder| visit(client, folder)));
+    let mut entries = stream::iter([Ok(Some(first))])
+        .chain(stream::iter(below).flatten())
+        .boxed();
+    while let Some(entry) = entries.try_next().await.map_err(io::Error::other)? {
+        let Some((place, listed)) = entry else { continue };
         let names = Vec::from_iter([top].into_iter().chain(place.path.names().skip(depth)));
         let (name, listed) = (names.join("/"), &listed);
-        if listed.kind() == Kind::Directory {
-            if let Some((_, above)) = folders.last_mut() {
-                above.pause();
-            }
-            folders.push((
-                place.clone(),
-                Listing::new([Some(place.side(files.client())), None], "", BATCH),
-            ));
-        }
         if listed.special() != Special::None {
             continue;
         }
@@ -96,17 +90,35 @@ async fn write(
     send(Bytes::from_static(&ZEROS)).await
 }
 
-/// Returns the next entry of a depth-first walk. `folders` is the stack of folders that are being listed.
-async fn next(folders: &mut Vec<(PageLocation, Listing)>) -> Result<Option<(PageLocation, Node)>, Error> {
-    while let Some((folder, listing)) = folders.last_mut() {
-        match listing.next(None).await? {
-            // Skip the parts of multipart uploads, which are internal to the S3 gateway.
-            Next::Pair(pair) if pair.node().name == UPLOADS => (),
-            Next::Pair(pair) => return Ok(Some((folder.child(&pair.node().name), pair.node().clone()))),
-            Next::Late(_) | Next::End => drop(folders.pop()),
-        }
+/// A folder with the listing of its remaining entries.
+type Folder = (PageLocation, Listing);
+
+fn open(client: &Client, place: &PageLocation) -> Folder {
+    (
+        place.clone(),
+        Listing::new([Some(place.side(client)), None], "", BATCH),
+    )
+}
+
+/// Reads one entry of a folder. Also returns what to read next: the entry itself if it is a folder, and then the rest.
+async fn visit(
+    client: &Client,
+    (folder, mut listing): Folder,
+) -> Result<(Option<(PageLocation, Node)>, Vec<Folder>), Error> {
+    let node = match listing.next(None).await? {
+        // Skip the parts of multipart uploads, which are internal to the S3 gateway.
+        Next::Pair(pair) if pair.node().name == UPLOADS => return Ok((None, vec![(folder, listing)])),
+        Next::Pair(pair) => pair.node().clone(),
+        Next::Late(_) | Next::End => return Ok((None, Vec::new())),
+    };
+    let place = folder.child(&node.name);
+    let mut next = Vec::new();
+    if node.kind() == Kind::Directory {
+        listing.pause();
+        next.push(open(client, &place));
     }
-    Ok(None)
+    next.push((folder, listing));
+    Ok((Some((place, node)), next))
 }
 
 /// Returns the tar header of an entry. With a long name, the header takes several 512-byte blocks.

@@ -3,6 +3,7 @@
 mod mode;
 
 use clap::Args;
+use futures::TryStreamExt;
 use minfs_client::proto::v1::SetAttributes;
 use minfs_client::{AttributeChange, Client, Kind, Node, Operation};
 
@@ -13,7 +14,7 @@ use crate::shared::failure::{Exit, Failure};
 use crate::shared::glob;
 use crate::shared::output::{Output, join};
 use crate::shared::paths::target;
-use crate::shared::tree::Tree;
+use crate::shared::tree::pages_below;
 
 /// The paths that `chmod` or `chown` changes.
 #[derive(Debug, Args)]
@@ -106,8 +107,8 @@ impl Paths {
             if !self.recursive || node.kind() != Kind::Directory {
                 continue;
             }
-            let mut tree = Tree::below(client, &path);
-            while let Some((directory, nodes)) = tree.next().await? {
+            let mut tree = pages_below(client, &path);
+            while let Some((directory, nodes)) = tree.try_next().await? {
                 for node in nodes.iter().filter(|node| node.kind() != Kind::Symlink) {
                     let path = join(&directory, &node.name);
                     let operation = set(&path, node)?;

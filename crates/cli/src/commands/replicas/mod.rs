@@ -5,11 +5,10 @@
 
 mod lowering;
 
-use std::ops::ControlFlow;
-
 use clap::Args;
 use futures::{StreamExt, TryStreamExt};
 use minfs_client::proto::v1::SetReplicas;
+use minfs_client::tree::walk;
 use minfs_client::view::Shortage;
 use minfs_client::{Client, Error, Kind, Operation, Reason};
 use minfs_proto::dfs::{BlockReplicationInfo, GetReplicationInfoResponse, ReplicationStatus};
@@ -20,8 +19,7 @@ use crate::shared::failure::{Exit, Failure};
 use crate::shared::output::{Output, join, printable, table};
 use crate::shared::paths::clean;
 use crate::shared::paths::target;
-use crate::shared::tree::Tree;
-use crate::shared::walk;
+use crate::shared::tree::pages_below;
 
 /// The maximum number of files whose replication status is requested concurrently.
 const FILES_AT_ONCE: usize = 16;
@@ -118,8 +116,8 @@ async fn set(client: &Client, out: &mut Output, path: &str, replicas: u32) -> Re
         Ok::<_, Failure>(Operation::SetReplicas(SetReplicas { target, replicas }))
     };
     if kind == Kind::Directory {
-        let mut tree = Tree::below(client, path);
-        while let Some((directory, nodes)) = tree.next().await? {
+        let mut tree = pages_below(client, path);
+        while let Some((directory, nodes)) = tree.try_next().await? {
             for file in nodes.iter().filter(|node| node.kind() == Kind::File) {
                 let path = join(&directory, &file.name);
                 let operation = set(&path)?;
@@ -183,7 +181,8 @@ async fn below(client: &Client, path: &str) -> Result<GetReplicationInfoResponse
         Ok::<_, Error>((infos, directories))
     };
     let mut all = GetReplicationInfoResponse::default();
-    walk::in_order(path.to_owned(), 1, visit, |infos| {
+    let mut directories = walk(path.to_owned(), 1, visit);
+    while let Some(infos) = directories.try_next().await? {
         for info in infos {
             all.total_files += info.total_files;
             all.healthy_files += info.healthy_files;
@@ -191,9 +190,7 @@ async fn below(client: &Client, path: &str) -> Result<GetReplicationInfoResponse
             all.over_replicated_files += info.over_replicated_files;
             all.files.extend(info.files);
         }
-        ControlFlow::Continue(())
-    })
-    .await?;
+    }
     Ok(all)
 }
 

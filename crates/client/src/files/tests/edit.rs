@@ -4,19 +4,6 @@ use super::*;
 
 const BLOCK: usize = 64 * KIB;
 
-impl TestCluster {
-    /// All blocks but the last one are full, so old clients find every byte.
-    fn assert_even(&self) {
-        let blocks = self.cluster.blocks("/f");
-        let (last, before) = blocks.split_last().unwrap();
-        assert!(
-            before.iter().all(|block| block.size == BLOCK as u64),
-            "{blocks:?}"
-        );
-        assert!(last.size > 0);
-    }
-}
-
 #[tokio::test]
 async fn a_pipe_is_appended() {
     let mut test = TestCluster::with_short_timeouts().await;
@@ -26,5 +13,5 @@ async fn a_pipe_is_appended() {
     let pipe = Content::new(Box::new(io::Cursor::new(second.clone())), None, "pipe");
     test.files.append(pipe, "/f", &|_| ()).await.unwrap();
     assert!(test.get("/f").await.unwrap() == [first, second].concat());
-    test.assert_even();
+    assert_even(&test.cluster.blocks("/f"), BLOCK);
 }

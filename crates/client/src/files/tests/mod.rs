@@ -7,7 +7,7 @@ mod put;
 mod together;
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -15,6 +15,7 @@ use tempfile::TempDir;
 use tonic::Code;
 
 use super::*;
+use crate::testing::transfers::*;
 use crate::testing::{Cluster, DataFault, DataServer, DeadAddress, Fault, Server};
 use crate::{Error, Options, Source as Servers};
 
@@ -60,34 +61,6 @@ impl TestCluster {
         }
     }
 
-    fn local(&self, name: &str) -> PathBuf {
-        self.directory.path().join(name)
-    }
-
-    async fn put(&self, bytes: &[u8], remote: &str) -> Result<Stored, TransferError> {
-        let source = Box::new(io::Cursor::new(bytes.to_vec()));
-        let content = Content::new(source, Some(bytes.len() as u64), "content");
-        self.files.put(content, remote, &|_| ()).await
-    }
-
-    async fn get(&self, remote: &str) -> Result<Vec<u8>, TransferError> {
-        let local = self.local("fetched");
-        let _ = fs::remove_file(&local);
-        let fetched = self.files.get(remote, &local, &|_| ()).await;
-        match &fetched {
-            Ok(fetched) => assert_eq!(fetched.size, fs::metadata(&local).unwrap().len()),
-            Err(_) => assert_eq!(self.names(), [""; 0], "nothing is left"),
-        }
-        fetched.map(|_| fs::read(&local).unwrap())
-    }
-
-    fn names(&self) -> Vec<String> {
-        let entries = fs::read_dir(self.directory.path()).unwrap();
-        entries
-            .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-            .collect()
-    }
-
     /// The number of DataServers that have the block.
     fn replicas(&self, block: u64) -> usize {
         let holds = |server: &&DataServer| server.blocks().contains_key(&block);
@@ -95,19 +68,14 @@ impl TestCluster {
     }
 }
 
-/// Bytes that differ from block to block.
-fn bytes(length: usize) -> Vec<u8> {
-    let mut state = 1u32;
-    let mut next = || {
-        state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-        (state >> 24) as u8
-    };
-    (0..length).map(|_| next()).collect()
-}
+impl Transfers for TestCluster {
+    fn directory(&self) -> &Path {
+        self.directory.path()
+    }
 
-fn md5(bytes: &[u8]) -> String {
-    use md5::Digest;
-    hex(&md5::Md5::digest(bytes))
+    fn files(&self) -> &Files {
+        &self.files
+    }
 }
 
 #[tokio::test]

@@ -161,30 +161,12 @@ impl http_body::Body for OneMessage {
 
 #[cfg(test)]
 mod tests {
-    use std::future::poll_fn;
-
     use futures::FutureExt;
     use futures::stream;
-    use http_body::Body as _;
+    use http_body_util::{BodyExt, StreamBody};
     use tonic::Code;
 
     use super::*;
-
-    /// A body that arrives in these pieces.
-    struct Pieces(stream::Iter<std::vec::IntoIter<Bytes>>);
-
-    impl http_body::Body for Pieces {
-        type Data = Bytes;
-        type Error = Status;
-
-        fn poll_frame(
-            mut self: Pin<&mut Self>,
-            cx: &mut Context<'_>,
-        ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-            let piece = futures::Stream::poll_next(Pin::new(&mut self.0), cx);
-            piece.map(|piece| piece.map(|piece| Ok(Frame::data(piece))))
-        }
-    }
 
     fn message(length: usize) -> Vec<u8> {
         let mut bytes = vec![0];
@@ -201,7 +183,8 @@ mod tests {
         share: &MemoryShare,
     ) -> OneMessage {
         let pieces: Vec<_> = bytes.chunks(piece).map(Bytes::copy_from_slice).collect();
-        let pieces = Body::new(Pieces(stream::iter(pieces)));
+        let frames = pieces.into_iter().map(Frame::data).map(Ok::<_, Status>);
+        let pieces = Body::new(StreamBody::new(stream::iter(frames)));
         let memory = memory.clone();
         OneMessage::new(
             pieces,
@@ -215,12 +198,8 @@ mod tests {
         )
     }
 
-    async fn read(body: &mut OneMessage) -> Result<Vec<u8>, Status> {
-        let mut all = Vec::new();
-        while let Some(frame) = poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await {
-            all.extend_from_slice(&frame?.into_data().unwrap());
-        }
-        Ok(all)
+    async fn read(body: &mut OneMessage) -> Result<Bytes, Status> {
+        Ok(body.collect().await?.to_bytes())
     }
 
     #[test]

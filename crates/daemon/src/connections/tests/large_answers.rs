@@ -1,7 +1,6 @@
 //! The time for which a large answer may hold its memory.
 
-use futures::future::poll_fn;
-use http_body::Body as _;
+use http_body_util::BodyExt;
 
 use super::*;
 
@@ -59,7 +58,7 @@ async fn a_large_answer_that_is_not_read_in_time_ends_and_a_small_one_does_not()
         tokio::time::sleep(Duration::from_millis(1)).await;
         let mut body = response.into_body();
         let status = loop {
-            let frame = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await.unwrap();
+            let frame = body.frame().await.unwrap();
             match frame.map(Frame::into_trailers) {
                 Ok(Ok(trailers)) => break Status::from_header_map(&trailers).unwrap(),
                 Ok(Err(_data)) => (),

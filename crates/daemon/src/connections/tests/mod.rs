@@ -11,7 +11,6 @@ mod tls;
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -19,6 +18,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use h2::client::SendRequest;
 use http_body::Frame;
+use http_body_util::StreamBody;
 use minfs_security::Tls;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -67,7 +67,8 @@ impl Service<Request<Body>> for TestService {
                 }
                 bytes => bytes.parse().unwrap(),
             };
-            let once = Once((bytes > 0).then(|| Bytes::from(vec![7; bytes])));
+            let frame = (bytes > 0).then(|| Ok::<_, Status>(Frame::data(Bytes::from(vec![7; bytes]))));
+            let once = StreamBody::new(futures::stream::iter(frame));
             let mut answer = Response::new(Body::new(once));
             answer
                 .headers_mut()
@@ -80,20 +81,6 @@ impl Service<Request<Body>> for TestService {
                 .insert(UntilSent::new(permit, Tenant::default()));
             Ok(answer)
         })
-    }
-}
-
-struct Once(Option<Bytes>);
-
-impl http_body::Body for Once {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        Poll::Ready(self.0.take().map(|bytes| Ok(Frame::data(bytes))))
     }
 }
 
