@@ -31,11 +31,6 @@ fn two_seconds() -> Options {
     }
 }
 
-/// Returns options for operations that must succeed.
-fn default_timeouts() -> Options {
-    Options::default()
-}
-
 async fn client(addresses: &[&str], options: Options) -> Client {
     Client::connect(Source::servers(&addresses.join(",")).unwrap(), options)
         .await
@@ -62,7 +57,7 @@ fn ids(server: &Server, rpc: &str) -> Vec<Option<String>> {
 #[tokio::test]
 async fn each_write_has_its_own_request_id_and_reads_have_none() {
     let server = Cluster::default().serve();
-    let client = client(&[&server.addr], default_timeouts()).await;
+    let client = client(&[&server.addr], Options::default()).await;
     client.create("/f", Kind::File).await.unwrap();
     client.locate("/f").await.unwrap();
     client.stat("/f").await.unwrap();
@@ -89,7 +84,7 @@ async fn a_listing_arrives_in_pages_and_survives_broken_streams() {
     }
     let (first, second) = (cluster.serve(), cluster.serve());
     first.break_listings();
-    let client = client(&[&first.addr, &second.addr], default_timeouts()).await;
+    let client = client(&[&first.addr, &second.addr], Options::default()).await;
     let mut pages = client.pages("/", "0").unwrap();
     let mut names = Vec::new();
     while let Some(page) = pages.next().await.unwrap() {
@@ -117,7 +112,7 @@ async fn a_listing_arrives_in_pages_and_survives_broken_streams() {
 #[tokio::test]
 async fn a_dead_server_is_skipped_and_then_avoided() {
     let (dead, server) = (DeadAddress::new(), Cluster::default().serve());
-    let client = client(&[&dead.addr, &server.addr], default_timeouts()).await;
+    let client = client(&[&dead.addr, &server.addr], Options::default()).await;
     client.create("/a", Kind::Directory).await.unwrap();
     client.stat("/a").await.unwrap();
     assert_eq!(client.servers().preferred(), 1);
@@ -128,7 +123,7 @@ async fn an_unreachable_server_does_not_delay_a_write_and_the_write_is_sent_once
     let cluster = Cluster::default();
     let (silent, servers) = (SilentAddress::new(), [cluster.serve(), cluster.serve()]);
     let addresses = [&silent.addr[..], &servers[0].addr, &servers[1].addr];
-    let client = client(&addresses, default_timeouts()).await;
+    let client = client(&addresses, Options::default()).await;
     let given_up = client.servers().get(0);
     tokio::select! {
         created = client.create("/a", Kind::Directory) => created.unwrap(),
@@ -142,7 +137,7 @@ async fn an_unreachable_server_does_not_delay_a_write_and_the_write_is_sent_once
 async fn a_server_that_dies_between_two_requests_is_replaced_by_another() {
     let cluster = Cluster::default();
     let (first, second) = (cluster.serve(), cluster.serve());
-    let client = client(&[&first.addr, &second.addr], default_timeouts()).await;
+    let client = client(&[&first.addr, &second.addr], Options::default()).await;
     client.create("/a", Kind::Directory).await.unwrap();
     assert_eq!(second.asked(), []);
     drop(first);
@@ -158,7 +153,7 @@ async fn a_hung_server_is_left_after_the_attempt_timeout() {
     hung.fail_always(Fault::Hang);
     let options = Options {
         attempt_timeout: Duration::from_millis(50),
-        ..default_timeouts()
+        ..Options::default()
     };
     let client = client(&[&hung.addr, &live.addr], options).await;
     client.create("/a", Kind::Directory).await.unwrap();
@@ -170,7 +165,7 @@ async fn the_client_follows_a_leader_that_it_did_not_know() {
     let cluster = Cluster::default();
     let (follower, leader) = (cluster.serve(), cluster.serve());
     follower.fail_always(refuse(&leader));
-    let client = client(&[&follower.addr], default_timeouts()).await;
+    let client = client(&[&follower.addr], Options::default()).await;
     client.create("/a", Kind::Directory).await.unwrap();
     client.create("/b", Kind::Directory).await.unwrap();
     assert_eq!(
@@ -186,7 +181,7 @@ async fn the_named_leader_is_tried_before_the_next_server_in_the_list() {
     let cluster = Cluster::default();
     let (first, second, third) = (cluster.serve(), cluster.serve(), cluster.serve());
     first.fail_next([refuse(&third)]);
-    let client = client(&[&first.addr, &second.addr, &third.addr], default_timeouts()).await;
+    let client = client(&[&first.addr, &second.addr, &third.addr], Options::default()).await;
     client.create("/a", Kind::Directory).await.unwrap();
     assert_eq!((second.asked().len(), third.asked().len()), (0, 1));
 }
@@ -213,7 +208,7 @@ async fn the_client_retries_during_an_election_and_while_the_queue_is_full() {
     let server = Cluster::default().serve();
     let none = Fault::Unavailable { leader: None };
     server.fail_next([Fault::Overloaded, none.clone(), none, Fault::Overloaded]);
-    let client = client(&[&server.addr], default_timeouts()).await;
+    let client = client(&[&server.addr], Options::default()).await;
     client.create("/a", Kind::Directory).await.unwrap();
     assert_eq!(server.count("Create"), 5);
 }
@@ -227,7 +222,7 @@ async fn servers_are_asked_until_one_knows_the_leader() {
         port: 9090,
     };
     cluster.state().leader = Some(leader.clone());
-    let client = client(&[&second.addr, &first.addr], default_timeouts()).await;
+    let client = client(&[&second.addr, &first.addr], Options::default()).await;
     assert_eq!(client.leader().await.unwrap().leader, Some(leader));
     assert_eq!(second.asked().len(), 1);
 }
@@ -236,7 +231,7 @@ async fn servers_are_asked_until_one_knows_the_leader() {
 async fn the_leader_is_preferred_when_it_is_known() {
     let cluster = Cluster::default();
     let (first, second) = (cluster.serve(), cluster.serve());
-    let client = client(&[&first.addr, &second.addr], default_timeouts()).await;
+    let client = client(&[&first.addr, &second.addr], Options::default()).await;
     client.prefer_leader().await;
     assert_eq!(client.servers().preferred(), 0);
     let (host, port) = second.addr.rsplit_once(':').unwrap();
@@ -257,7 +252,7 @@ async fn a_client_in_use_finds_the_leader_by_itself() {
         host: host.into(),
         port: port.parse().unwrap(),
     });
-    let client = client(&[&first.addr], default_timeouts()).await;
+    let client = client(&[&first.addr], Options::default()).await;
     let asks_the_leader = async {
         while second.count("Stat") == 0 {
             client.stat("/").await.unwrap();
@@ -276,7 +271,7 @@ async fn a_repeat_carries_the_same_id_and_gets_the_first_answer() {
     let cluster = Cluster::default();
     let server = cluster.serve();
     server.fail_next([Fault::ExecutedButUnknown, Fault::Unavailable { leader: None }]);
-    let client = client(&[&server.addr], default_timeouts()).await;
+    let client = client(&[&server.addr], Options::default()).await;
     client
         .create("/a", Kind::Directory)
         .await
@@ -351,7 +346,7 @@ async fn the_outcome_is_unknown_when_the_connection_breaks() {
 async fn a_server_error_is_reported_unless_an_earlier_attempt_is_unknown() {
     let server = Cluster::default().serve();
     server.fail_next([Fault::Broken, Fault::Lost, Fault::Broken]);
-    let client = client(&[&server.addr], default_timeouts()).await;
+    let client = client(&[&server.addr], Options::default()).await;
     let error = client.create("/a", Kind::Directory).await.unwrap_err();
     assert!(
         matches!(

@@ -302,25 +302,10 @@ impl<E: Write, F: Write> Write for Tee<E, F> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
-
     use chrono::DateTime;
     use log::{Level, Log};
 
     use super::*;
-
-    #[derive(Clone, Default)]
-    struct Lines(Arc<Mutex<Vec<u8>>>);
-
-    impl Write for Lines {
-        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.0.lock().unwrap().write(bytes)
-        }
-
-        fn flush(&mut self) -> io::Result<()> {
-            Ok(())
-        }
-    }
 
     struct Broken;
 
@@ -336,14 +321,14 @@ mod tests {
 
     /// The log output of some events, for a level and a value of `RUST_LOG`.
     fn logged(level: &str, variable: Option<&str>, events: &[(Level, &str, &str)]) -> String {
-        let lines = Lines::default();
-        let logger = builder(level, variable, Box::new(lines.clone())).unwrap().build();
+        let (lines, sink) = io::pipe().unwrap();
+        let logger = builder(level, variable, Box::new(sink)).unwrap().build();
         for (level, target, message) in events {
             let args = format_args!("{message}");
             logger.log(&Record::builder().level(*level).target(target).args(args).build());
         }
-        let bytes = lines.0.lock().unwrap().clone();
-        String::from_utf8(bytes).unwrap()
+        drop(logger);
+        io::read_to_string(lines).unwrap()
     }
 
     const EVENTS: &[(Level, &str, &str)] = &[
@@ -400,21 +385,10 @@ mod tests {
 
     #[test]
     fn rust_log_overrides_the_level_unless_it_is_empty() {
-        assert!(
-            messages("off", Some("debug"))
-                .iter()
-                .any(|line| line.ends_with("ours at debug"))
-        );
-        assert!(
-            !messages("debug", Some("info"))
-                .iter()
-                .any(|line| line.ends_with("ours at debug"))
-        );
-        assert!(
-            messages("debug", Some(" "))
-                .iter()
-                .any(|line| line.ends_with("ours at debug"))
-        );
+        let logs_debug = |level, variable| logged(level, Some(variable), EVENTS).contains("ours at debug");
+        assert!(logs_debug("off", "debug"));
+        assert!(!logs_debug("debug", "info"));
+        assert!(logs_debug("debug", " "));
     }
 
     #[test]
@@ -426,7 +400,7 @@ mod tests {
             "info/[",
             "minfs=info=debug",
         ] {
-            let sink = || Box::new(Lines::default());
+            let sink = || Box::new(io::sink());
             let error = builder(bad, None, sink()).err().unwrap().to_string();
             assert!(error.starts_with("logging.level: "), "{error}");
             let error = builder("info", Some(bad), sink()).err().unwrap().to_string();
@@ -453,11 +427,11 @@ mod tests {
         let path = dir.path().join("a/b/meta.log");
         for line in ["one\n", "two\n"] {
             let mut tee = Tee {
-                stderr: Lines::default(),
+                stderr: Vec::<u8>::new(),
                 file: open(&path).unwrap(),
             };
             tee.write_all(line.as_bytes()).unwrap();
-            assert_eq!(tee.stderr.0.lock().unwrap().as_slice(), line.as_bytes());
+            assert_eq!(tee.stderr, line.as_bytes());
         }
         assert_eq!(std::fs::read_to_string(path).unwrap(), "one\ntwo\n");
     }
@@ -466,28 +440,25 @@ mod tests {
     fn lines_reach_the_file_when_stderr_fails() {
         let mut tee = Tee {
             stderr: Broken,
-            file: Lines::default(),
+            file: Vec::<u8>::new(),
         };
         tee.write_all(b"one\n").unwrap();
         tee.flush().unwrap();
-        assert_eq!(tee.file.0.lock().unwrap().as_slice(), b"one\n");
+        assert_eq!(tee.file, b"one\n");
     }
 
     #[test]
     fn lines_reach_stderr_when_the_disk_is_full() {
         let full = OpenOptions::new().write(true).open("/dev/full").unwrap();
-        let stderr = Lines::default();
-        let sink = Tee {
-            stderr: stderr.clone(),
-            file: full,
-        };
+        let (lines, stderr) = io::pipe().unwrap();
+        let sink = Tee { stderr, file: full };
         let logger = builder("info", None, Box::new(sink)).unwrap().build();
         for message in ["one", "two"] {
             let args = format_args!("{message}");
             logger.log(&Record::builder().level(Level::Info).args(args).build());
         }
-        let lines = stderr.0.lock().unwrap().clone();
-        assert_eq!(String::from_utf8(lines).unwrap().lines().count(), 2);
+        drop(logger);
+        assert_eq!(io::read_to_string(lines).unwrap().lines().count(), 2);
     }
 
     #[test]

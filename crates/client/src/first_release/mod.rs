@@ -11,6 +11,7 @@ use std::ops::Deref;
 use std::time::Duration;
 
 pub use minfs_etcd::META_SERVERS as NODES;
+use minfs_proto::Rpc;
 use minfs_proto::admin::{
     CheckFilesRequest, CheckFilesResponse, GetNodeStatusResponse, GetUpkeepResponse, VerifyStateResponse,
 };
@@ -24,6 +25,7 @@ use tonic::Code;
 use crate::client::missing_content;
 pub use crate::host_port;
 use crate::retry::OperationKind;
+use crate::rpc;
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -165,15 +167,6 @@ macro_rules! same {
     )*};
 }
 
-/// Calls a method of the legacy gRPC service `MetaServerService`, with the client's retries.
-macro_rules! call {
-    ($client:expr, $kind:expr, $method:ident, $request:expr) => {
-        $client.0.call($kind, $request, |server, request| {
-            Box::pin(async move { server.meta().$method(request).await })
-        })
-    };
-}
-
 impl Client {
     pub async fn connect(source: Source, options: Options) -> Result<Self> {
         let source = match source {
@@ -217,7 +210,7 @@ impl Client {
             path: path.to_owned(),
             r#type: kind.into(),
         };
-        call!(self, OperationKind::Write, create_node, request).await?;
+        rpc::create_node(self, request).await?;
         Ok(())
     }
 
@@ -225,7 +218,7 @@ impl Client {
         let request = GetNodeInfoRequest {
             path: path.to_owned(),
         };
-        let answer = call!(self, OperationKind::Read, get_node_info, request).await?;
+        let answer = rpc::get_node_info(self, request).await?;
         Ok(answer.stat_info.ok_or_else(|| missing_content("GetNodeInfo"))?)
     }
 
@@ -233,9 +226,7 @@ impl Client {
         let request = ListDirectoryRequest {
             path: path.to_owned(),
         };
-        Ok(call!(self, OperationKind::Read, list_directory, request)
-            .await?
-            .nodes)
+        Ok(rpc::list_directory(self, request).await?.nodes)
     }
 
     /// The blocks of a file, in order.
@@ -265,7 +256,7 @@ impl Client {
             size,
             staged,
         };
-        Ok(call!(self, kind, get_block_locations, request).await?)
+        Ok(rpc::call(self, kind, Rpc::GetBlockLocations, request).await?)
     }
 
     pub async fn finalize(&self, path: &str, inode: u64, size: i64, md5: &str) -> Result<()> {
@@ -288,7 +279,7 @@ impl Client {
             md5: md5.to_owned(),
             staged_block,
         };
-        call!(self, OperationKind::Write, finalize_write, request).await?;
+        rpc::finalize_write(self, request).await?;
         Ok(())
     }
 }

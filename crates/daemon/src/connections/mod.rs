@@ -27,10 +27,11 @@ mod threads;
 
 pub use capacity::{Capacity, Reserve, allow_open_files, capacity_for};
 pub use connection::{Connection, Stop};
-pub use grpc::admission::{AdmissionPolicy, CallLimits, Limited, MessageLimits};
+pub use grpc::admission::{AdmissionPolicy, CallLimits, Limited};
 pub use grpc::budget::ByteBudget;
 pub use grpc::encoded::{Encoded, UNCOUNTED};
 pub use grpc::fairness::{Exhausted, FairBudget, Keyed, Share, Tenant};
+pub use grpc::requests::MessageLimits;
 pub use grpc::responses::{ResponseLimits, UntilSent};
 pub use grpc::routes::{Answer, Handler, Routes, reflection};
 pub use grpc::{ConnectionLimits, Grpc};

@@ -18,14 +18,13 @@ use http_body::Frame;
 use tokio::time::{Sleep, sleep_until, timeout_at};
 use tonic::Status;
 use tonic::body::Body;
-use tonic::codegen::http::{HeaderMap, Request, Response};
+use tonic::codegen::http::{Request, Response};
 use tonic::codegen::{BoxFuture, Context, Poll, Service};
 use tonic::server::NamedService;
 
-use super::budget::ByteBudget;
 use super::encoded::Replacement;
-use super::requests::{MemoryShare, OneMessage};
-use super::responses::UntilSent;
+use super::requests::{MemoryShare, MessageLimits, OneMessage};
+use super::responses::{UntilSent, status_trailers};
 
 /// Decides which calls are admitted, and sets the limits of each admitted call.
 pub trait AdmissionPolicy {
@@ -53,20 +52,6 @@ pub struct CallLimits {
     pub deadline: Option<Instant>,
     /// Whether the whole response must be finished by the deadline. Otherwise the response only has to begin by then.
     pub whole_response: bool,
-}
-
-/// The size and memory limits for the request message of a unary call.
-#[derive(Clone, Debug)]
-pub struct MessageLimits {
-    /// The maximum size of the message, in bytes.
-    pub max_bytes: usize,
-    /// The memory budget that all large request messages share.
-    pub memory: ByteBudget,
-    /// The tenant's own budget, which caps how much of `memory` that tenant can use. `None` means no cap.
-    pub own_memory: Option<Arc<ByteBudget>>,
-    /// Spare memory for when a few tenants hold all of `memory`: this tenant's small allowance, and the whole reserve.
-    /// With it, tenants that announce large messages and never send them cannot block other tenants.
-    pub reserve: Option<(Arc<ByteBudget>, ByteBudget)>,
 }
 
 /// A gRPC service whose calls an [`AdmissionPolicy`] admits.
@@ -191,12 +176,4 @@ impl http_body::Body for EndsInTime {
     fn is_end_stream(&self) -> bool {
         self.ended || self.body.is_end_stream()
     }
-}
-
-/// The last frame of a response that ends with `status`.
-pub(super) fn status_trailers(status: &Status) -> Frame<Bytes> {
-    let mut trailers = HeaderMap::new();
-    // `add_header` fails only if the message cannot be put into a header. Our messages are plain text, so it succeeds.
-    let _ = status.add_header(&mut trailers);
-    Frame::trailers(trailers)
 }

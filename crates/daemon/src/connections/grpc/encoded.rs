@@ -16,8 +16,8 @@ use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use tonic::Status;
 
-use super::admission::status_trailers;
 use super::fairness::{Exhausted, Share};
+use super::responses::status_trailers;
 
 /// A response of up to this many bytes is not charged to the budget. The limit on concurrent requests already bounds
 /// the total size of such responses.

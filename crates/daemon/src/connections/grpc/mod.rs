@@ -14,7 +14,7 @@ pub(super) mod admission;
 pub(super) mod budget;
 pub(super) mod encoded;
 pub(super) mod fairness;
-mod requests;
+pub(super) mod requests;
 pub(super) mod responses;
 pub(super) mod routes;
 mod timeouts;

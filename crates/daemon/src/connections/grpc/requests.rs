@@ -14,7 +14,6 @@ use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::admission::MessageLimits;
 use super::budget::ByteBudget;
 
 /// The size of a gRPC message prefix: one byte for the compression flag, and four big-endian bytes for the length.
@@ -23,6 +22,20 @@ const PREFIX: usize = 5;
 /// A message of up to this many bytes is not charged to the budget. The limit on concurrent requests already bounds the
 /// total size of such messages.
 const SMALL: usize = 16 << 10;
+
+/// The size and memory limits for the request message of a unary call.
+#[derive(Clone, Debug)]
+pub struct MessageLimits {
+    /// The maximum size of the message, in bytes.
+    pub max_bytes: usize,
+    /// The memory budget that all large request messages share.
+    pub memory: ByteBudget,
+    /// The tenant's own budget, which caps how much of `memory` that tenant can use. `None` means no cap.
+    pub own_memory: Option<Arc<ByteBudget>>,
+    /// Spare memory for when a few tenants hold all of `memory`: this tenant's small allowance, and the whole reserve.
+    /// With it, tenants that announce large messages and never send them cannot block other tenants.
+    pub reserve: Option<(Arc<ByteBudget>, ByteBudget)>,
+}
 
 /// A message's share of the memory budget. Hold it as long as the message exists.
 pub(super) type MemoryShare = Arc<OnceLock<BudgetPermits>>;

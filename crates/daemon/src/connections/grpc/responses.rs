@@ -14,8 +14,8 @@ use http_body::Frame;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 use tonic::body::Body;
+use tonic::codegen::http::HeaderMap;
 
-use super::admission::status_trailers;
 use super::budget::{ByteBudget, KIB};
 use super::fairness::{FairBudget, Share, Tenant};
 
@@ -189,6 +189,14 @@ impl http_body::Body for ResponseBody {
     fn is_end_stream(&self) -> bool {
         self.refused || self.body.is_end_stream()
     }
+}
+
+/// The last frame of a response that ends with `status`.
+pub(super) fn status_trailers(status: &Status) -> Frame<Bytes> {
+    let mut trailers = HeaderMap::new();
+    // `add_header` fails only if the message cannot be put into a header. Our messages are plain text, so it succeeds.
+    let _ = status.add_header(&mut trailers);
+    Frame::trailers(trailers)
 }
 
 #[cfg(test)]
