@@ -22,11 +22,10 @@ from os import O_APPEND, O_CREAT, O_DSYNC, O_RDONLY, O_RDWR, O_TRUNC, O_WRONLY, 
 from pathlib import Path
 
 from harness import BUSY, EVENTUALLY, KIB, Mount, check, ended, local, main, opened, python, refused, remote, sync, together, until
-from harness import long_check, write_durably
+from harness import run, write_durably
 
 SEED, ROUNDS = int(os.environ.get("MINFS_MOUNT_SEED", "1")), int(os.environ.get("MINFS_MOUNT_ROUNDS", "3"))
 SECONDS = float(os.environ.get("MINFS_MOUNT_SECONDS", "1.5"))
-IS_LONG = "MINFS_MOUNT_ROUNDS" in os.environ
 MODES = {"r": O_RDONLY, "w": O_WRONLY, "rw": O_RDWR, "a": O_WRONLY | O_APPEND, "ra": O_RDWR | O_APPEND}
 
 Descriptor = collections.namedtuple("Descriptor", "label door flags real model")
@@ -229,10 +228,8 @@ def beside_appends_and_overwrites_each_byte_read_was_written(a, b):
     return f"{read_beside(writers[:1], paths)}, then {read_beside(writers, paths)}"
 
 
-@long_check("mount-coherence", runs=IS_LONG)
+@check
 def beside_truncations_each_byte_read_was_written(a, b):
-    """It needs a machine that runs a woken thread within 20 ms. So it is not among the checks that run beside others."""
-
     def rewrite(file, data, dice):
         if dice.random() < 0.4:
             os.ftruncate(file, 0)
@@ -241,6 +238,43 @@ def beside_truncations_each_byte_read_was_written(a, b):
     paths = [a / "f", b / "f"]
     paths[0].touch()
     return read_beside([(path, O_WRONLY | O_APPEND, rewrite) for path in paths], paths)
+
+
+@check
+def a_truncation_is_seen_at_once_beside_other_calls(a, b):
+    """The kernel ignores the size in a reply if another call on the file ends first."""
+
+    def disturb():
+        while not done.is_set():
+            os.pwrite(reader, b"x", 0)
+            os.fstat(reader)
+
+    def truncate():
+        try:
+            for size in range(20_000, 0, -1000):
+                os.ftruncate(writer, size)
+                assert os.lseek(reader, 0, SEEK_END) == size
+                assert os.pread(reader, 64 * KIB, 0) == b"x" * size
+        finally:
+            done.set()
+
+    done = threading.Event()
+    write_durably(a / "f", b"x" * 30_000)
+    with opened(a / "f") as writer, opened(b / "f") as reader:
+        (b / "f").unlink()
+        together(disturb, truncate)
+
+
+@check
+def a_detached_mount_sees_a_truncation(a, b):
+    write_durably(a / "f", b"x" * 9000)
+    with Mount(remote(a)) as detached:
+        with opened(detached.path / "f", O_RDONLY) as reader:
+            assert os.read(reader, 64 * KIB) == b"x" * 9000
+            run("fusermount3", "-uz", detached.path)
+            os.truncate(a / "f", 5000)
+            assert os.pread(reader, 64 * KIB, 0) == b"x" * 5000
+        ended(detached.process)
 
 
 @contextlib.contextmanager
@@ -285,7 +319,7 @@ def follow(a, b, renew):
                 if shrinks:
                     os.ftruncate(writer, len(content))
                 os.fsync(writer)
-                if shrinks and probe is by_position:
+                if shrinks and probe is by_position and not renew:
                     os.fstat(file)
                 if renew:
                     renew(file)
@@ -407,9 +441,8 @@ while time.monotonic() < end:
 """
 
 
-@long_check("mount-coherence", runs=IS_LONG)
+@check
 def beside_truncations_a_mapping_of_bytes_that_stay_gets_no_sigbus(a, b):
-    """It needs such a machine, too."""
     dice = random.Random(SEED)
     for how in ("stays open", "is closed"):
         write_durably(a / how, b"x" * 300_000)

@@ -8,7 +8,6 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Instant;
 
 use fuser::{Errno, FileAttr, INodeNo};
 use minfs_client::Kind;
@@ -16,6 +15,7 @@ use minfs_client::proto::ids::ID_LIMIT;
 use minfs_client::proto::limits::MAX_DEPTH;
 
 use crate::errno::Result;
+use crate::file::RefreshReason;
 use crate::fs::Fs;
 use crate::inodes::{Address, ChildName, ROOT};
 use crate::long_names::local_name;
@@ -51,22 +51,20 @@ impl Fs {
         number: u64,
         wants_parent: bool,
     ) -> Result<FileAttr> {
-        let (root, asked) = (self.present(ROOT).map_err(|_| Errno::ESTALE)?, Instant::now());
+        let root = self.present(ROOT).map_err(|_| Errno::ESTALE)?;
         let directory = |inode| Address::of_directory(root.tree, inode);
         let place = self.inodes().last_place(number).filter(|_| !wants_parent);
         if let Some(place) = place {
             let parent = self.present(place.parent).map_err(|_| Errno::ESTALE)?;
             let target = parent.child(&place.name);
-            match self
-                .fetch(&Address {
-                    target,
-                    ..directory(number)
-                })
-                .await?
-            {
+            let address = Address {
+                target,
+                ..directory(number)
+            };
+            match self.fetch(&address).await? {
                 node if node.links == Some(0) => return Err(Errno::ESTALE),
                 node if node.kind() != Kind::Directory => {
-                    return self.found(&parent, place, &node, asked).await;
+                    return self.found(&parent, place, &node).await;
                 }
                 _ => (),
             }
@@ -85,11 +83,11 @@ impl Fs {
         match way.get(usize::from(wants_parent)) {
             Some(node) => {
                 let place = ChildName::new(self.number_of(node.parent), &local_name(node));
-                self.found(&directory(node.parent), place, node, asked).await
+                self.found(&directory(node.parent), place, node).await
             }
             None => Ok(FileAttr {
                 ino: INodeNo(ROOT),
-                ..self.getattr(ROOT, None).await?
+                ..self.getattr(ROOT, RefreshReason::Entry).await?
             }),
         }
     }

@@ -26,6 +26,7 @@ use crate::notices::Notices;
 use crate::offline::Contact;
 use crate::owners::Owners;
 use crate::past::Links;
+use crate::probe::Probes;
 use crate::processes::{FOR_KUBELET, ID_MAPPING, KubeletLimit};
 use crate::sessions::Sessions;
 
@@ -105,6 +106,7 @@ pub(crate) struct Fs {
     pub(crate) prefetcher: Mutex<Prefetcher>,
     pub(crate) leases: Arc<Leases>,
     pub(crate) notices: Arc<Notices>,
+    pub(crate) probes: Probes,
     pub(crate) metrics: Metrics,
     pub(crate) owners: Owners,
 }
@@ -146,6 +148,7 @@ impl Fs {
             prefetcher: Mutex::new(Prefetcher::new(2 * eighth as u64, eighth as u64)),
             leases: Leases::new(most, notices.clone()),
             notices,
+            probes: Probes::default(),
             metrics: Metrics::default(),
             owners,
         }

@@ -133,7 +133,9 @@ pub(crate) struct Inode {
     pub(crate) has_other_writer: bool,
     /// For a closed file, the version whose pages may still be in the kernel's page cache.
     pub(crate) pages: Option<u64>,
-    lookups: u64,
+    /// For a closed file, the largest size that the kernel may have cached.
+    pub(crate) ceiling: u64,
+    pub(crate) lookups: u64,
     used: u64,
 }
 
@@ -172,9 +174,8 @@ impl Inodes {
     /// Records an inode that is being returned to the kernel, and increments its lookup count.
     pub(crate) fn remember(&mut self, place: ChildName, what: InodeKind, attr: FileAttr) {
         let number = attr.ino.0;
-        let (lookups, pages, has_other_writer) = self.remove(number).map_or((0, None, false), |old| {
-            (old.lookups, old.pages, old.has_other_writer)
-        });
+        let old = self.remove(number);
+        let old = old.as_ref();
         self.clock += 1;
         self.by_place.insert(place.clone(), number);
         let inode = Inode {
@@ -182,9 +183,10 @@ impl Inodes {
             place,
             attr,
             was_removed: false,
-            has_other_writer,
-            pages,
-            lookups: lookups + 1,
+            has_other_writer: old.is_some_and(|old| old.has_other_writer),
+            pages: old.and_then(|old| old.pages),
+            ceiling: old.map_or(0, |old| old.ceiling).max(attr.size),
+            lookups: old.map_or(0, |old| old.lookups) + 1,
             used: self.clock,
         };
         self.by_number.insert(number, inode);

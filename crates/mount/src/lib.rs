@@ -25,7 +25,7 @@
 //!
 //! - `mount_point` attaches the file system to a directory.
 //! - `kernel` translates FUSE requests. `requests` and `processes` run and interrupt them, and `notices` sends
-//!   notifications.
+//!   notifications. `probe` reads and lowers the kernel's cached size of a file.
 //! - `fs` holds the shared state, `inodes` tracks the inodes that the kernel knows, and `sessions` maintains the
 //!   session and its pins.
 //! - `names`, `metadata`, `listing` and `space` implement operations on names, attributes, listings and `statfs`.
@@ -59,6 +59,7 @@ mod notices;
 mod offline;
 mod owners;
 mod past;
+mod probe;
 mod processes;
 mod requests;
 mod sessions;
@@ -318,6 +319,9 @@ async fn tend_inodes(fs: Arc<Fs>) {
 impl Mounted {
     async fn attach(&mut self, config: fuser::Config) -> Result<(), Error> {
         let (fs, directory) = (self.fs.clone(), self.directory.clone());
+        if let Ok(path) = std::path::absolute(&directory) {
+            fs.probes.mount_point.get_or_init(|| path);
+        }
         let requests = Requests::new(fs.clone());
         let attached = spawn_blocking(move || mount_point::attach(requests, &directory, &config)).await;
         let refused = |error| refused(&self.directory, error);

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use fuser::{Errno, FileAttr, INodeNo, TimeOrNow};
 use minfs_client::names::unescape;
@@ -29,26 +29,13 @@ pub(crate) struct Changes {
 }
 
 impl Fs {
-    /// Returns an inode's attributes. The kernel passes a `handle` when it revalidates before a cached read, and none
-    /// for `stat`.
-    pub(crate) async fn getattr(self: &Arc<Self>, number: u64, handle: Option<u64>) -> Result<FileAttr> {
-        // Fail if the descriptor lost writes or locks when the session ended, so that the program cannot keep reading
-        // from the page cache.
-        let open = handle.and_then(|handle| self.open_files.get(handle).ok());
-        open.iter().try_for_each(|open| open.check())?;
-        let (occasion, asked) = (
-            handle.map_or(RefreshReason::Stat, |_| RefreshReason::Read),
-            Instant::now(),
-        );
+    /// Returns an inode's attributes for a reply to the kernel.
+    pub(crate) async fn getattr(self: &Arc<Self>, number: u64, occasion: RefreshReason) -> Result<FileAttr> {
         let attr = match (self.open_file(number), self.what(number)) {
-            (Some(file), _) => {
-                let attr = file.catch_up(self, occasion).await?;
-                open.inspect(|open| open.note_size(attr.size));
-                Ok(Some(attr))
-            }
+            (Some(file), _) => Ok(Some(file.catch_up(self, occasion).await?)),
             (None, InodeKind::Real(address)) => match (self.stat(&address).await, self.open_file(number)) {
                 // The file was opened while the attributes were being fetched.
-                (Ok(node), Some(file)) => file.attr_beside(self, &node, asked).await.map(Some),
+                (Ok(node), Some(file)) => file.attr_beside(self, &node).await.map(Some),
                 // Use the node's inode instead of `number`, so that the mount's root reports its real inode number
                 // instead of 1.
                 (node, _) => node.map(|node| Some(attr_of(address.tree.number(node.inode), &node))),
@@ -58,6 +45,7 @@ impl Fs {
         match (attr, self.inodes().get(number)) {
             (Ok(Some(attr)), Some(inode)) => {
                 inode.attr = attr;
+                inode.ceiling = inode.ceiling.max(attr.size);
                 Ok(attr)
             }
             (Ok(None), Some(inode)) => Ok(inode.attr),
@@ -79,7 +67,6 @@ impl Fs {
         self.owners.keep_stored(number, &mut changes.attributes);
         let (pid, size) = (by.pid, changes.size);
         let truncated = size.map(|_| self.file(number)).transpose()?;
-        let _resizing = truncated.as_ref().map(|file| file.resizing());
         if let Some((file, size)) = truncated.as_ref().zip(size) {
             file.truncate(self, pid, size).await?;
         }
@@ -109,22 +96,18 @@ impl Fs {
             };
             self.set_inode_from(pid, number, change).await?;
         } else if !only_truncates {
-            let set = self.set_inode(pid, number, changes).await;
-            // A failed precondition means that another client has changed the file's owner.
-            set.map_err(|errno| {
-                if errno == Errno::ENODATA {
-                    Errno::EPERM
-                } else {
-                    errno
-                }
-            })?;
+            match self.set_inode(pid, number, changes).await {
+                // A failed precondition means that another client has changed the file's owner.
+                Err(Errno::ENODATA) => return Err(Errno::EPERM),
+                set => set?,
+            }
         }
         match truncated.as_ref().zip(size) {
             Some((file, size)) => {
                 by.drop_setuid(self, file).await?;
                 file.show_truncated(self, pid, size).await
             }
-            None => self.getattr(number, None).await,
+            None => self.getattr(number, RefreshReason::Stat).await,
         }
     }
 

@@ -126,8 +126,9 @@ fn check(directory: &Path) -> Result<u64, Error> {
     let device = format!("{major}:{minor}");
     let mounts = fs::read("/proc/self/mountinfo").unwrap_or_default();
     let is_minfs = |line: &str| line.split(' ').nth(2) == Some(&device) && line.contains(" - fuse.minfs ");
-    match is_mount_point && String::from_utf8_lossy(&mounts).lines().any(is_minfs) {
-        true => Err(busy()),
-        false => Ok(there.dev()),
+    if is_mount_point && String::from_utf8_lossy(&mounts).lines().any(is_minfs) {
+        Err(busy())
+    } else {
+        Ok(there.dev())
     }
 }

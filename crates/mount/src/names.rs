@@ -1,7 +1,6 @@
 //! Operations on directory entries: lookup, create, link, remove and rename.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use fuser::{Errno, FileAttr, FileType, Owner, RenameFlags};
 use minfs_client::proto::path::MAX_PATH_BYTES;
@@ -14,7 +13,7 @@ use rustix::fs::OFlags;
 use crate::acl;
 use crate::attributes::{SETGID, attr_of, now, set_written};
 use crate::errno::Result;
-use crate::file::has;
+use crate::file::{RefreshReason, has};
 use crate::fs::Fs;
 use crate::inodes::{Address, ChildName, InodeKind};
 use crate::leases::{Effect, Name};
@@ -82,7 +81,6 @@ impl Fs {
             InodeKind::Past(directory) => return self.lookup_moment(directory, place).await,
             InodeKind::Link(_) => return Err(Errno::ENOTDIR),
         };
-        let asked = Instant::now();
         let child = self.child(&parent, &place.name).await;
         self.look_ahead(&parent);
         let node = match child {
@@ -96,22 +94,21 @@ impl Fs {
             }
             node => node?,
         };
-        self.found(&parent, place, &node, asked).await
+        self.found(&parent, place, &node).await
     }
 
-    /// Registers `node` as the result of a lookup that arrived at `asked`, and returns the attributes for the reply.
+    /// Registers `node` as the result of a lookup, and returns the attributes for the reply.
     pub(crate) async fn found(
         self: &Arc<Self>,
         parent: &Address,
         place: ChildName,
         node: &Node,
-        asked: Instant,
     ) -> Result<FileAttr> {
         // Prefer the state of an open file, because `node` may lack buffered or recently committed writes.
         let shown = match self.open_file(parent.tree.number(node.inode)) {
             Some(file) => {
                 file.move_to(parent.of_child(&place.name, node));
-                Some(file.attr_beside(self, node, asked).await?)
+                Some(file.attr_beside(self, node).await?)
             }
             None => None,
         };
@@ -207,10 +204,8 @@ impl Fs {
             Ok(_) | Err(Errno::EINVAL | Errno::EROFS) => return Err(Errno::EOPNOTSUPP),
             Err(errno) => return Err(errno),
         };
-        let (attr, what) = (
-            attr_of(node.inode, &node),
-            InodeKind::Real(parent.of_child(UNNAMED, &node)),
-        );
+        let attr = attr_of(node.inode, &node);
+        let what = InodeKind::Real(parent.of_child(UNNAMED, &node));
         // Register the inode under the name "/", which cannot collide with a real name.
         self.inodes()
             .remember(ChildName::new(directory, "/".as_ref()), what, attr);
@@ -240,9 +235,10 @@ impl Fs {
             let is_allowed = node.uid == 0 || node.uid == self.shown(attr).uid && attr.perm & 0o6600 == 0o600;
             // The kernel skips permission checks for a file that it believes to be new, so open the file only if access
             // is certainly allowed. Otherwise `ESTALE` makes the kernel restart the `open`, though only once.
-            let opened = match attr.kind == FileType::RegularFile && is_allowed {
-                true => self.open_existing(pid, attr.ino.0, flags).await,
-                false => Err(Errno::ESTALE),
+            let opened = if attr.kind == FileType::RegularFile && is_allowed {
+                self.open_existing(pid, attr.ino.0, flags).await
+            } else {
+                Err(Errno::ESTALE)
             };
             return opened.inspect_err(|_| self.inodes().forget(attr.ino.0, 1));
         }
@@ -253,7 +249,7 @@ impl Fs {
             self.file(number)?.truncate(self, pid, 0).await?;
         }
         Ok((
-            self.getattr(number, None).await?,
+            self.getattr(number, RefreshReason::Entry).await?,
             self.open(pid, number, flags).await?,
         ))
     }
@@ -275,7 +271,7 @@ impl Fs {
         self.open_file(number)
             .inspect(|file| file.move_to(address.clone()));
         self.carry_loss(number, place.parent);
-        let attr = self.getattr(number, None).await?;
+        let attr = self.getattr(number, RefreshReason::Entry).await?;
         self.inodes().remember(place, InodeKind::Real(address), attr);
         Ok(attr)
     }

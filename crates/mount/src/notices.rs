@@ -37,43 +37,15 @@ impl Notices {
         *locked(&self.kernel) = None;
     }
 
-    async fn send(&self, notice: impl FnOnce(&Notifier, &File) -> io::Result<()> + Send + 'static) {
-        let Some(kernel) = locked(&self.kernel).clone() else {
-            return;
-        };
-        if let Ok(Err(error)) = spawn_blocking(move || notice(&kernel.0, &kernel.1)).await {
-            log::debug!("the kernel refuses a notice: {error}");
-        }
-    }
-
-    /// Updates the kernel's page cache of a file. If `drops` is set, invalidates all pages; the kernel first writes
-    /// back those dirtied through `mmap`. If `last` is given, then stores that byte at its offset, which raises the
-    /// kernel's file size.
-    ///
-    /// `guard` is held until all notifications have finished. `resizing` is held while the kernel may ignore reported
-    /// sizes. If no byte is stored, that is only at the start, even though the invalidation may go on waiting for pages
-    /// that are being read.
-    pub(crate) async fn show(
+    /// Runs `notice` to its end, even if the caller is cancelled. Returns `None` if it fails.
+    pub(crate) async fn send<T: Send + 'static>(
         &self,
-        number: u64,
-        drops: bool,
-        last: Option<(u64, u8)>,
-        guard: impl Send + 'static,
-        resizing: impl Send + 'static,
-    ) {
-        self.send(move |notifier, _| {
-            let (_guard, _resizing, number) = (guard, last.map(|_| resizing), INodeNo(number));
-            if drops {
-                notifier.inval_inode(number, 0, 0)?;
-            }
-            let Some((offset, byte)) = last else {
-                return Ok(());
-            };
-            notifier.store(number, offset, &[byte])?;
-            // Invalidate the stored byte again. It only served to raise the size, and may already be stale.
-            notifier.inval_inode(number, offset as i64, 1)
-        })
-        .await;
+        notice: impl FnOnce(&Notifier, &File) -> io::Result<T> + Send + 'static,
+    ) -> Option<T> {
+        let kernel = locked(&self.kernel).clone()?;
+        let sent = spawn_blocking(move || notice(&kernel.0, &kernel.1)).await.ok()?;
+        sent.inspect_err(|error| log::debug!("the kernel refuses a notice: {error}"))
+            .ok()
     }
 
     /// Invalidates the pages that overlap `range`.
@@ -102,7 +74,7 @@ impl Notices {
                 .iter()
                 .map(|place| notifier.expire_entry(INodeNo(place.parent), &place.local_name()));
             // Collect first, so that an error for an already forgotten name does not stop the remaining notifications.
-            Vec::from_iter(each).into_iter().collect()
+            Vec::from_iter(each).into_iter().collect::<io::Result<()>>()
         })
         .await;
     }

@@ -42,6 +42,10 @@ pub(crate) fn process_of(thread: u32) -> Option<u32> {
     field(&status, "Tgid:")?.parse().ok()
 }
 
+pub(crate) fn this_thread() -> u32 {
+    rustix::thread::gettid().as_raw_nonzero().get().unsigned_abs()
+}
+
 /// The mount option that allows id-mapped bind mounts, which Kubernetes pods in user namespaces need.
 pub(crate) const ID_MAPPING: &str = "idmap";
 
@@ -106,35 +110,28 @@ pub(crate) fn is_umount(thread: u32) -> bool {
     read_to_string(format!("/proc/{thread}/comm")).is_ok_and(|name| name == "umount\n")
 }
 
-/// Waits until `threads` have processed the replies that were sent to them. A thread that was woken but has not run yet
-/// would otherwise put its reply into the kernel's cache after our invalidation.
-pub(crate) async fn have_run(threads: Vec<u32>) {
+/// Waits until `thread` has processed the reply that was sent to it, or is blocked in the kernel. Returns whether it is
+/// blocked. A reply only wakes the thread, and the thread itself puts the reply into the kernel's cache.
+pub(crate) async fn has_run(thread: u32) -> bool {
     /// The CPU time, in nanoseconds, after which a thread is assumed to have processed its reply. For a thread that is
     /// not visible in `/proc`, the mount waits for `UNSEEN` instead.
     const ENOUGH: u64 = 100_000;
     const UNSEEN: Duration = Duration::from_millis(20);
-    let read = |thread, name| read_to_string(format!("/proc/{thread}/{name}")).ok();
-    let is_runnable = |thread| {
-        read(thread, "status").is_some_and(|it| field(&it, "State:").is_some_and(|it| it.starts_with('R')))
-    };
-    let time_of = |thread| {
-        read(thread, "schedstat")?
-            .split(' ')
-            .next()?
-            .parse::<u64>()
-            .ok()
-            .filter(|ns| *ns > 0)
-    };
-    let (began, runnable) = (
-        Instant::now(),
-        threads.into_iter().filter(|it| *it == 0 || is_runnable(*it)),
-    );
-    for (thread, before) in Vec::from_iter(runnable.map(|it| (it, time_of(it)))) {
-        while before.map_or(began.elapsed() < UNSEEN, |ns| {
-            is_runnable(thread) && time_of(thread) < Some(ns + ENOUGH)
-        }) {
-            sleep(Duration::from_millis(1)).await;
+    let read = |name| read_to_string(format!("/proc/{thread}/{name}")).unwrap_or_default();
+    let mut first = None;
+    loop {
+        let state = field(&read("status"), "State:").and_then(|state| state.chars().next());
+        if thread != 0 && state != Some('R') {
+            return state == Some('D');
         }
+        let Some(Ok(used @ 1..)) = read("schedstat").split(' ').next().map(str::parse::<u64>) else {
+            sleep(UNSEEN).await;
+            return false;
+        };
+        if used >= *first.get_or_insert(used) + ENOUGH {
+            return false;
+        }
+        sleep(Duration::from_millis(1)).await;
     }
 }
 

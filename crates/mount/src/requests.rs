@@ -70,9 +70,10 @@ impl Call {
     /// From a successful `statfs`, umount(8) concludes that the type is plain `fuse`, and skips the MinFS helper that
     /// reports lost writes. After an error, it looks up the exact type instead.
     pub(crate) fn unless_unmounting<T>(&self, space: Result<T>) -> Result<T> {
-        match is_umount(self.pid) {
-            true => Err(Errno::ENOSYS),
-            false => space,
+        if is_umount(self.pid) {
+            Err(Errno::ENOSYS)
+        } else {
+            space
         }
     }
 }

@@ -92,9 +92,10 @@ fn is_shown(name: &str) -> bool {
 }
 
 fn value_of(node: &Node, name: &str) -> Option<Vec<u8>> {
-    match is_acl(name) {
-        true => Acl::of(node, name).map(|acl| acl.to_bytes()),
-        false => node.extended.get(name).cloned(),
+    if is_acl(name) {
+        Acl::of(node, name).map(|acl| acl.to_bytes())
+    } else {
+        node.extended.get(name).cloned()
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use fuser::{Errno, FallocateFlags};
 use futures::future::OptionFuture;
@@ -25,7 +25,8 @@ const MAX_COPY: u64 = 2 << 30;
 const PIECE: u64 = 1 << 20;
 
 fn write_of(offset: u64, source: Source) -> Write {
-    let (offset, source) = (Some(offset), Some(source));
+    let offset = Some(offset);
+    let source = Some(source);
     Write {
         ranges: vec![WriteRange { offset, source }],
         ..Write::default()
@@ -35,7 +36,8 @@ fn write_of(offset: u64, source: Source) -> Write {
 impl File {
     async fn change(self: &Arc<Self>, fs: &Arc<Fs>, pid: u32, write: Write) -> Result<()> {
         fs.present(self.number)?;
-        let (session, directory) = (fs.sessions.of(pid).await?, self.state().address.target.directory);
+        let session = fs.sessions.of(pid).await?;
+        let directory = self.state().address.target.directory;
         if write.truncate == Some(0) && self.node().size <= SMALL {
             fs.leases.prepare_rewrite(&session, directory).await;
         }
@@ -90,11 +92,11 @@ impl OpenFile {
         if !mode.contains(FallocateFlags::FALLOC_FL_KEEP_SIZE) {
             write.extend_to = range.end;
         }
-        let (end, _resizing) = (write.extend_to, self.file.resizing());
+        let end = write.extend_to;
         if write != Write::default() {
             self.file.change(fs, pid, write).await?;
         }
-        self.file.state().kernel.grow(end, Instant::now());
+        self.file.state().kernel.write(end, pid);
         Ok(())
     }
 
@@ -109,15 +111,15 @@ impl OpenFile {
         range: Range<u64>,
     ) -> Result<u64> {
         self.check().and(source.check())?;
-        let _resizing = self.file.resizing();
         source.file.flush(fs).await;
         source.file.refresh(fs, Duration::ZERO).await?;
         let size = source.file.node().size;
         let end = range.end.min(size).min(range.start + MAX_COPY);
         let block_size = fs.sessions.of(pid).await?.settings().block_size;
-        let (mut at, mut may_share) = (range.start, range.start % block_size == offset % block_size);
+        let mut at = range.start;
+        let mut may_share = range.start % block_size == offset % block_size;
         let mut shares_last_block =
-            end == size && offset + end.saturating_sub(at) >= self.file.state().attr(self.file.number).size;
+            end == size && offset + end.saturating_sub(at) >= self.file.state().size();
         while at < end {
             let to = offset + (at - range.start);
             let whole = if shares_last_block {
@@ -146,16 +148,13 @@ impl OpenFile {
             }
         }
         if at > range.start {
-            self.file
-                .state()
-                .kernel
-                .grow(offset + (at - range.start), Instant::now());
+            self.file.state().kernel.write(offset + (at - range.start), pid);
         }
         // Detect the final call of a whole-file copy. A large file takes several calls, each starting at a multiple of
         // `MAX_COPY`.
         let is_whole = offset == range.start && offset.is_multiple_of(MAX_COPY) && at == size && at > offset;
         if is_whole
-            && self.file.state().attr(self.file.number).size == size
+            && self.file.state().size() == size
             && let Some(attributes) = sse_c::of_copy(&source.file.node(), &self.file.node())
         {
             let changes = Changes {
@@ -189,7 +188,7 @@ impl OpenFile {
         range: Range<u64>,
     ) -> Result<u64> {
         let data = source.file.read(fs, range, Some(source)).await?.concat();
-        let admitted = self.admit(fs, pid, data.len()).await?;
+        let admitted = self.admit(fs, pid, data.len(), false).await?;
         self.buffer(fs, admitted, Placement::At(to), &data)?;
         Ok(data.len() as u64)
     }

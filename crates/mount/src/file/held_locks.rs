@@ -40,24 +40,21 @@ impl Holder {
         self.open.as_ptr() == Arc::as_ptr(open)
     }
 
-    /// Returns whether these locks cover any byte of `lock`, and whether an exclusive one does.
-    pub fn has(&self, lock: &Lock) -> (bool, bool) {
-        let is_exclusive = self.exclusive.overlaps(&range_of(lock));
-        (
-            is_exclusive || self.shared.overlaps(&range_of(lock)),
-            is_exclusive,
-        )
+    pub fn overlaps(&self, lock: &Lock) -> bool {
+        self.is_exclusive_in(lock) || self.shared.overlaps(&range_of(lock))
+    }
+
+    pub fn is_exclusive_in(&self, lock: &Lock) -> bool {
+        self.exclusive.overlaps(&range_of(lock))
     }
 
     fn set(&mut self, lock: &Lock) {
-        for (mode, ranges) in [
-            (LockMode::Shared, &mut self.shared),
-            (LockMode::Exclusive, &mut self.exclusive),
-        ] {
-            match mode == lock.mode() {
-                true => ranges.insert(range_of(lock)),
-                false => ranges.remove(&range_of(lock)),
-            }
+        self.shared.remove(&range_of(lock));
+        self.exclusive.remove(&range_of(lock));
+        match lock.mode() {
+            LockMode::Shared => self.shared.insert(range_of(lock)),
+            LockMode::Exclusive => self.exclusive.insert(range_of(lock)),
+            LockMode::Unlock => (),
         }
     }
 

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use fuser::Errno;
 use minfs_client::proto::v1::{Lock, LockConflict, LockMode};
 use minfs_client::{Operation, Outcome, Reason, Session};
+use minfs_net::Backoff;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
@@ -110,7 +111,9 @@ impl File {
         }
         let was_unsure = std::mem::replace(&mut order.is_unsure, true);
         let mut answer = Ok(locked(&self.locks.holders).conflict(&lock));
-        if was_unsure || answer == Ok(None) && self.queue_lock(fs, session, order, &lock).await.is_none() {
+        let is_decided =
+            !was_unsure && (answer != Ok(None) || self.queue_lock(fs, session, order, &lock).await);
+        if !is_decided {
             answer = send(session, &lock).await;
         }
         order.is_unsure = was_unsure;
@@ -121,19 +124,16 @@ impl File {
         answer
     }
 
-    /// Tries to grant `lock` locally under a write lease. Returns `None` if the request must wait for the servers.
-    async fn queue_lock(
-        &self,
-        fs: &Fs,
-        session: &Session,
-        order: &mut LockOrdering,
-        lock: &Lock,
-    ) -> Option<()> {
+    /// Tries to grant `lock` locally under a write lease. Returns false if the request must wait for the servers.
+    async fn queue_lock(&self, fs: &Fs, session: &Session, order: &mut LockOrdering, lock: &Lock) -> bool {
         // Wait for a running commit of this file, because no operation on the file can be queued during a commit.
         let _gate = self.gate.read().await;
-        let (file, tested) = (lock.file.as_ref()?, &mut order.tested[usize::from(lock.flock)]);
+        let file = self.state().address.handle();
+        let tested = &mut order.tested[usize::from(lock.flock)];
         let are_few = locked(&fs.files).len() < FEW && locked(&self.locks.holders).count() < FEW;
-        let writing = fs.leases.writing(session, file).filter(|_| are_few)?;
+        let Some(writing) = fs.leases.writing(session, &file).filter(|_| are_few) else {
+            return false;
+        };
         // Servers of version 0.5.0 also report this session's own locks as conflicts. So do not repeat the test while
         // other programs on this mount hold locks.
         let has_others = locked(&self.locks.holders).others(lock).next().is_some();
@@ -149,21 +149,19 @@ impl File {
             *tested = Some((writing, send(session, &any).await == Ok(None)));
         }
         if *tested != Some((writing, true)) {
-            fs.leases.note_foreign_lock(file.target.as_ref()?.directory);
-            return None;
+            fs.leases
+                .note_foreign_lock(file.target.unwrap_or_default().directory);
+            return false;
         }
-        fs.leases.queue_lock(session, writing, lock).then_some(())
+        fs.leases.queue_lock(session, writing, lock)
     }
 
     /// Commits the file's buffered writes, and then unlocks the byte range of `lock`. Does nothing if the owner holds
     /// no lock in that range.
     async fn unlock(self: &Arc<Self>, fs: &Arc<Fs>, order: &mut LockOrdering, lock: Lock) -> Result<()> {
-        let holder = locked(&self.locks.holders)
-            .0
-            .get(&key_of(&lock))
-            .map(|it| (it.has(&lock), it.session.clone()));
-        let Some(((true, is_exclusive), session)) = holder else {
-            return Ok(());
+        let (is_exclusive, session) = match locked(&self.locks.holders).0.get(&key_of(&lock)) {
+            Some(holder) if holder.overlaps(&lock) => (holder.is_exclusive_in(&lock), holder.session.clone()),
+            Some(_) | None => return Ok(()),
         };
         if is_exclusive {
             self.write_mapped_pages(fs).await;
@@ -184,11 +182,8 @@ impl File {
     ) {
         let meant = || {
             let holders = locked(&self.locks.holders);
-            holders
-                .0
-                .iter()
-                .find(|(key, holder)| is_meant(**key, holder))
-                .map(|(key, _)| *key)
+            let found = holders.0.iter().find(|(key, holder)| is_meant(**key, holder));
+            found.map(|(key, _)| *key)
         };
         if meant().is_none() {
             return;
@@ -247,37 +242,29 @@ impl OpenFile {
             return Ok(None);
         };
         let mut order = self.file.locks.order.lock().await;
-        let conflict = self.file.ask(&call.fs, &session, &mut order, lock).await?;
-        Ok(conflict.map(|conflict| LockConflict {
-            pid: if conflict.session == session.id() {
-                conflict.pid
-            } else {
-                0
-            },
-            ..conflict
-        }))
+        let mut conflict = self.file.ask(&call.fs, &session, &mut order, lock).await?;
+        if let Some(foreign) = conflict.as_mut().filter(|it| it.session != session.id()) {
+            foreign.pid = 0;
+        }
+        Ok(conflict)
     }
 
     pub(crate) async fn set_lock(self: &Arc<Self>, call: &Call, lock: Lock, waits: bool) -> Result<()> {
-        let (fs, file) = (&call.fs, &self.file);
+        let fs = &call.fs;
+        let file = &self.file;
         file.state().pending.note_not_writing(Some(call.pid));
         if lock.mode() == LockMode::Unlock {
             self.check()?;
             return file.unlock(fs, &mut *file.locks.order.lock().await, lock).await;
         }
-        let (began, mut pause) = (Instant::now(), POLL / 16);
+        let began = Instant::now();
+        let mut backoff = Backoff::new(POLL / 16, POLL);
         loop {
             let unlocked = file.locks.unlocked.notified();
             let Some(conflict) = self.try_lock(call, &lock, waits).await? else {
-                return file
-                    .catch_up(fs, RefreshReason::Lock)
-                    .await
-                    .map(|attr| self.note_size(attr.size));
+                return file.catch_up(fs, RefreshReason::Lock).await.map(drop);
             };
-            let is_here = fs
-                .sessions
-                .current()
-                .is_some_and(|session| session.id() == conflict.session);
+            let is_here = fs.sessions.current().map(|it| it.id()) == Some(conflict.session);
             // Even a non-blocking request retries briefly. The other mount's kernel reports the last `close` of a file
             // only after the call has returned, so the unlock may still be in transit. This affects `flock` and
             // `F_OFD_SETLK`, which FUSE does not distinguish from other `fcntl` locks.
@@ -285,6 +272,7 @@ impl OpenFile {
             // An owner that already holds a lock on the file does not retry, because the other side may be waiting for
             // that lock, as SQLite does in every commit.
             let has_lock = locked(&file.locks.holders).0.contains_key(&key_of(&lock));
+            let pause = backoff.pause();
             let may_end_soon = !is_here && pause < POLL && !has_lock;
             if !waits && !may_end_soon {
                 return Err(Errno::EAGAIN);
@@ -293,11 +281,9 @@ impl OpenFile {
             if waits && call.interrupt.is_set() {
                 return Err(Errno::EINTR);
             }
-            pause = (pause * 2).min(if began.elapsed() < LONG_WAIT {
-                POLL
-            } else {
-                SLOW_POLL
-            });
+            if began.elapsed() >= LONG_WAIT {
+                backoff.longest = SLOW_POLL;
+            }
         }
     }
 
@@ -307,15 +293,15 @@ impl OpenFile {
         lock: &Lock,
         waits: bool,
     ) -> Result<Option<LockConflict>> {
-        let (fs, file, key) = (&call.fs, &self.file, key_of(lock));
+        let fs = &call.fs;
+        let file = &self.file;
+        let key = key_of(lock);
         let mut order = file.locks.order.lock().await;
         let Some(session) = self.session_for(call, lock).await? else {
             return Ok(None);
         };
-        let (is_first, address) = (
-            locked(&file.locks.holders).0.is_empty(),
-            file.state().address.clone(),
-        );
+        let is_first = locked(&file.locks.holders).0.is_empty();
+        let address = file.state().address.clone();
         let turn = fs
             .take_turn(&session, &address, is_first, lock.mode() == LockMode::Exclusive)
             .await;
@@ -326,7 +312,7 @@ impl OpenFile {
         let was_exclusive = locked(&file.locks.holders)
             .0
             .get(&key)
-            .is_some_and(|it| it.has(lock).1);
+            .is_some_and(|it| it.is_exclusive_in(lock));
         if was_exclusive && lock.mode() == LockMode::Shared {
             file.write_mapped_pages(fs).await;
             file.flush(fs).await;

@@ -37,7 +37,6 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use fuser::{Errno, FileAttr};
-use minfs_client::files::Opened;
 use minfs_client::proto::v1::{Pin, Unpin};
 use minfs_client::{Node, Operation, Session};
 use rustix::fs::OFlags;
@@ -53,9 +52,9 @@ pub(crate) use self::prefetch::{Prefetcher, SMALL};
 pub(crate) use self::quota::Unlimited;
 use self::read::{ReadAhead, View};
 use self::saves::Saves;
-pub(crate) use self::show::RefreshReason;
+pub(crate) use self::show::{RefreshReason, Resizing};
 use self::write::Done;
-pub(crate) use self::write::{Admitted, MAX_BUFFERED};
+pub(crate) use self::write::MAX_BUFFERED;
 use crate::attributes::{attr_of, local_time, now};
 use crate::errno::Result;
 use crate::fs::{Fs, locked};
@@ -94,9 +93,6 @@ struct State {
     /// When `node` was last known to be current, or `None` if it must be fetched again.
     as_of: Option<Instant>,
     view: Option<View>,
-    /// The block locations of the newest outdated version of the file that was long enough to cover any size that the
-    /// kernel may have cached. See [`OpenFile::former_bytes`].
-    former: Option<Arc<Opened>>,
     known: KnownRanges,
     kernel: KernelView,
     shown_at: Instant,
@@ -126,10 +122,6 @@ enum Writer {
 pub(crate) struct OpenFile {
     pub(crate) file: Arc<File>,
     read_ahead: Mutex<ReadAhead>,
-    /// The file size that the last `read` or lock on this descriptor saw, and the time of that call.
-    told_size: Mutex<Option<(u64, Instant)>>,
-    /// When a read that fills the page cache was last rejected with `EINTR`.
-    refused: Mutex<Option<Instant>>,
     writer: Mutex<Writer>,
     /// Set when this descriptor lost writes or locks because the session ended. All later calls on it fail with `EIO`.
     is_lost: AtomicBool,
@@ -153,19 +145,12 @@ impl OpenFile {
         Self {
             file,
             read_ahead: Mutex::default(),
-            told_size: Mutex::default(),
-            refused: Mutex::default(),
             writer: Mutex::new(Writer::None),
             is_lost: AtomicBool::new(false),
             has_room: AtomicBool::new(false),
             told_write: opened.into(),
             told_fsync: opened.into(),
         }
-    }
-
-    /// Records that the program has learned the file's size, so its next reads must not return bytes beyond `size`.
-    pub(crate) fn note_size(&self, size: u64) {
-        *locked(&self.told_size) = Some((size, Instant::now()));
     }
 
     fn has_written(&self) -> bool {
@@ -214,16 +199,24 @@ impl State {
         if node.version != self.node.version {
             self.forget_content();
         }
-        (self.node, self.as_of) = (node.clone(), Some(asked));
+        self.node = node.clone();
+        self.as_of = Some(asked);
     }
 
     fn forget_content(&mut self) {
-        let opened = self.view.take().map(|view| view.opened);
-        self.former = opened
-            .filter(|it| it.node().size >= self.kernel.ceiling())
-            .or(self.former.take());
+        self.view = None;
         self.known.clear();
         self.kernel.outdate();
+    }
+
+    /// Returns the last known size, including the effect of buffered writes.
+    fn size(&self) -> u64 {
+        self.pending.size_after(self.node.size)
+    }
+
+    /// Returns whether the kernel's cached size may be larger than the file.
+    fn has_shrunk(&self) -> bool {
+        self.size() < self.kernel.ceiling
     }
 
     /// Returns the last known attributes, including the effect of buffered writes.
@@ -249,14 +242,9 @@ impl File {
         self.state().node.clone()
     }
 
-    /// Returns the attributes to send to the kernel, for a request that arrived at `asked` and fetched `node`
+    /// Returns the attributes to send to the kernel, for a request that fetched `node`
     /// independently of this open file. Refreshes the file's state first if it differs from `node`.
-    pub(crate) async fn attr_beside(
-        self: &Arc<Self>,
-        fs: &Arc<Fs>,
-        node: &Node,
-        asked: Instant,
-    ) -> Result<FileAttr> {
+    pub(crate) async fn attr_beside(self: &Arc<Self>, fs: &Arc<Fs>, node: &Node) -> Result<FileAttr> {
         let is_known = {
             let state = self.state();
             state.as_of.is_some() && state.node.version == node.version && state.node.ctime == node.ctime
@@ -264,12 +252,13 @@ impl File {
         if !is_known {
             self.refresh(fs, Duration::ZERO).await?;
         }
-        Ok(self.show(fs, RefreshReason::Stat, asked).await)
+        Ok(self.show(fs, RefreshReason::Entry).await)
     }
 
     pub(crate) fn move_to(&self, address: Address) {
         let mut state = self.state();
-        (state.address, state.is_unnamed) = (address, false);
+        state.address = address;
+        state.is_unnamed = false;
     }
 
     /// Reloads the file's attributes from the lease cache or the servers, unless they were loaded less than `max_age`
@@ -297,9 +286,10 @@ impl File {
         };
         let _gate = self.gate.read().await;
         let asked = Instant::now();
-        let answer = match may_lag {
-            true => Box::pin(fs.glance(&address)).await,
-            false => fs.stat(&address).await,
+        let answer = if may_lag {
+            Box::pin(fs.glance(&address)).await
+        } else {
+            fs.stat(&address).await
         };
         let mut state = self.state();
         match answer {
@@ -310,7 +300,8 @@ impl File {
             Err(Errno::ESTALE)
                 if state.view.is_some() && state.pinned.as_ref().is_none_or(Session::has_ended) =>
             {
-                (state.node.links, state.as_of) = (Some(0), Some(asked))
+                state.node.links = Some(0);
+                state.as_of = Some(asked);
             }
             Err(errno) => return Err(errno),
         }
@@ -353,8 +344,8 @@ impl Fs {
         let known = self
             .inodes()
             .get(number)
-            .map(|inode| (inode.what.clone(), inode.pages, inode.attr.size));
-        let Some((InodeKind::Real(address), pages, size)) = known else {
+            .map(|inode| (inode.what.clone(), inode.pages, inode.attr.size, inode.ceiling));
+        let Some((InodeKind::Real(address), pages, size, ceiling)) = known else {
             return Err(Errno::ESTALE);
         };
         let state = State {
@@ -365,9 +356,8 @@ impl Fs {
             },
             as_of: None,
             view: None,
-            former: None,
             known: KnownRanges::default(),
-            kernel: KernelView::new(pages.map_or(Pages::None, |_| Pages::Current), size),
+            kernel: KernelView::new(pages.map_or(Pages::None, |_| Pages::Current), size, ceiling),
             shown_at: Instant::now(),
             is_unnamed: false,
             pending: Pending::new(),
@@ -409,6 +399,7 @@ impl Fs {
         }
         if let Some(inode) = self.inodes().get(number) {
             inode.attr.size = state.kernel.size;
+            inode.ceiling = state.kernel.ceiling;
             inode.pages = match state.kernel.pages {
                 Pages::None => None,
                 Pages::Current => Some(state.node.version),
@@ -427,11 +418,12 @@ impl Fs {
         }
         let has_pages = file.state().kernel.pages != Pages::None;
         let is_cached = self.leases.node(&file.state().address).is_some();
-        match has_pages || is_cached || has(flags, OFlags::WRONLY) {
-            true => file.refresh(self, Duration::ZERO).await?,
-            false => file.locate(self).await?,
+        if has_pages || is_cached || has(flags, OFlags::WRONLY) {
+            file.refresh(self, Duration::ZERO).await?
+        } else {
+            file.locate(self).await?
         }
-        file.show(self, RefreshReason::Other, Instant::now()).await;
+        file.show(self, RefreshReason::Other).await;
         Ok(self.open_files.add(OpenFile::new(self, file, flags, false)))
     }
 
@@ -482,7 +474,8 @@ impl Fs {
         let lost = {
             // Lock the losses before discarding the queue, so that a concurrent `fsync` sees either the queue or the
             // record of its loss.
-            let (mut losses, lost) = (self.losses(), self.leases.end());
+            let mut losses = self.losses();
+            let lost = self.leases.end();
             for number in lost.iter().map(|inode| self.number_of(*inode)) {
                 self.lose(&mut losses, number, Errno::EIO, Some(ANY));
             }
@@ -497,13 +490,10 @@ impl Fs {
             }
             self.metrics.lost_writes.inc();
         }
-        for open in self
-            .open_files
-            .all()
-            .iter()
-            .filter(|open| lost.contains(&open.file.number))
-        {
-            open.is_lost.store(true, Ordering::Relaxed);
+        for open in self.open_files.all() {
+            if lost.contains(&open.file.number) {
+                open.is_lost.store(true, Ordering::Relaxed);
+            }
         }
     }
 
@@ -513,9 +503,11 @@ impl Fs {
         for file in self.all_files() {
             file.seal_if_old(self);
             // The file is idle if its only two references are those of `self.files` and of this loop.
-            let idle = (Arc::strong_count(&file) == 2).then_some(file.number);
-            drop(file);
-            idle.into_iter().for_each(|number| self.retire(number));
+            if Arc::strong_count(&file) == 2 {
+                let number = file.number;
+                drop(file);
+                self.retire(number);
+            }
         }
         for open in self.open_files.all() {
             locked(&open.read_ahead).clear_if_idle();

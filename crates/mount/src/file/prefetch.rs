@@ -170,13 +170,8 @@ impl Prefetcher {
             self.contents.credit = FIRST_CREDIT;
             self.locations.credit = FIRST_CREDIT;
         } else {
-            let common = self
-                .scope
-                .iter()
-                .rev()
-                .zip(path.iter().rev())
-                .take_while(|(one, other)| one == other)
-                .count();
+            let pairs = self.scope.iter().rev().zip(path.iter().rev());
+            let common = pairs.take_while(|(one, other)| one == other).count();
             self.scope.drain(..self.scope.len() - common);
         }
         // The program may read only a part of a large file.
@@ -210,11 +205,9 @@ impl Fs {
     pub(super) async fn prefetched(self: &Arc<Self>, file: &Address) -> Option<Prefetched> {
         let node = self.leases.node(file)?;
         let mut path = vec![file.target.directory];
-        path.extend(
-            self.places_up_from(path[0])
-                .iter()
-                .map(|place| self.inode_of(place.parent)),
-        );
+        for place in self.places_up_from(file.target.directory) {
+            path.push(self.inode_of(place.parent));
+        }
         let (content, locations) = {
             let mut prefetcher = locked(&self.prefetcher);
             let pause = prefetcher.note_read(&node, path);
@@ -277,12 +270,8 @@ impl Fs {
             return;
         }
         let candidates = self.candidates(prefetcher, file);
-        let Prefetcher {
-            contents,
-            locations,
-            middle,
-            ..
-        } = prefetcher;
+        let contents = &mut prefetcher.contents;
+        let locations = &mut prefetcher.locations;
         let mut content_room = if wants_content {
             MAX_BYTES.min(contents.limit / 2)
         } else {
@@ -297,11 +286,8 @@ impl Fs {
                 content_room -= node.size;
                 let located = locations.fetches.remove(&node.inode).map(FutureExt::boxed);
                 let located = located.unwrap_or_else(|| self.clone().locate_ahead(address, 0).boxed());
-                contents.add(
-                    node.inode,
-                    node.size + OVERHEAD,
-                    batch.add(content_of(located, node.size)),
-                );
+                let fetch = batch.add(content_of(located, node.size));
+                contents.add(node.inode, node.size + OVERHEAD, fetch);
                 with_content.push(node.inode);
                 continue;
             }
@@ -314,14 +300,11 @@ impl Fs {
             let memory = LOCATION_MEMORY + inline;
             if memory <= location_room && !locations.has(&node) && locations.spend(LOCATION_BYTES + inline) {
                 location_room -= memory;
-                locations.add(
-                    node.inode,
-                    memory,
-                    batch.add(self.clone().locate_ahead(address, inline)),
-                );
+                let fetch = batch.add(self.clone().locate_ahead(address, inline));
+                locations.add(node.inode, memory, fetch);
             }
         }
-        *middle = with_content.get(with_content.len() / 2).copied();
+        prefetcher.middle = with_content.get(with_content.len() / 2).copied();
         tokio::spawn(join_all(batch.0));
     }
 

@@ -31,17 +31,12 @@ impl File {
 }
 
 fn without_privileges(node: &Node, clears_setuid: bool) -> Option<Changes> {
-    let attributes = AttributeChange {
-        mode: Some(without_setuid(node.mode)).filter(|mode| clears_setuid && *mode != node.mode),
-        remove_extended: Vec::from_iter(
-            node.extended
-                .contains_key(CAPABILITY)
-                .then(|| CAPABILITY.to_owned()),
-        ),
-        ..AttributeChange::default()
-    };
-    (attributes != AttributeChange::default()).then(|| Changes {
-        attributes,
-        ..Changes::default()
-    })
+    let mut changes = Changes::default();
+    if clears_setuid && without_setuid(node.mode) != node.mode {
+        changes.attributes.mode = Some(without_setuid(node.mode));
+    }
+    if node.extended.contains_key(CAPABILITY) {
+        changes.attributes.remove_extended.push(CAPABILITY.to_owned());
+    }
+    (changes.attributes != AttributeChange::default()).then_some(changes)
 }

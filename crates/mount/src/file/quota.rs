@@ -37,9 +37,7 @@ impl OpenFile {
         }
         let state = self.file.state();
         let growth = match placement {
-            Placement::At(offset) => {
-                (offset + length as u64).saturating_sub(state.pending.size_after(state.node.size))
-            }
+            Placement::At(offset) => (offset + length as u64).saturating_sub(state.size()),
             Placement::End | Placement::EndWithMore => length as u64,
         };
         if growth == 0 {
@@ -81,13 +79,8 @@ impl OpenFile {
 
 impl Fs {
     async fn lacks_room(&self, client: &Client, directory: u64, bytes: u64) -> bool {
-        let Ok(node) = client
-            .stat(Target {
-                directory,
-                path: String::new(),
-            })
-            .await
-        else {
+        let path = String::new();
+        let Ok(node) = client.stat(Target { directory, path }).await else {
             return false;
         };
         if node.bytes_left.is_none() {

@@ -103,7 +103,8 @@ impl Dirty {
                     self.0.insert(offset, bytes);
                 }
             }
-            (offset, data) = (offset + here.len() as u64, rest);
+            offset = offset + here.len() as u64;
+            data = rest;
         }
     }
 
@@ -118,7 +119,8 @@ impl Dirty {
 /// Intersects `range` with a buffer of `length` bytes that begins at the file offset `start`. Returns the file offset
 /// of the overlap and its index range in the buffer.
 pub(super) fn within(start: u64, length: usize, range: &Range<u64>) -> Option<(u64, Range<usize>)> {
-    let (from, to) = (range.start.max(start), range.end.min(start + length as u64));
+    let from = range.start.max(start);
+    let to = range.end.min(start + length as u64);
     (from < to).then(|| (from, (from - start) as usize..(to - start) as usize))
 }
 
@@ -130,37 +132,37 @@ mod tests {
     use super::*;
 
     proptest! {
-        #[test]
-        fn ranges_are_a_set_of_bytes(changes in vec((any::<bool>(), 0..24u64, 1..8u64), 0..12), from in 0..24u64, length in 1..8u64) {
-            let (mut ranges, mut model) = (Ranges::default(), [false; 32]);
-            for (is_in, start, length) in changes {
-                match is_in {
-                    true => ranges.insert(start..start + length),
-                    false => ranges.remove(&(start..start + length)),
+            #[test]
+            fn ranges_are_a_set_of_bytes(changes in vec((any::<bool>(), 0..24u64, 1..8u64), 0..12), from in 0..24u64, length in 1..8u64) {
+    let mut ranges = Ranges::default();
+    let mut model = [false; 32];
+                for (is_in, start, length) in changes {
+                    if is_in { ranges.insert(start..start + length) } else { ranges.remove(&(start..start + length)) }
+                    model[start as usize..][..length as usize].fill(is_in);
                 }
-                model[start as usize..][..length as usize].fill(is_in);
+                let asked = &model[from as usize..][..length as usize];
+                prop_assert_eq!(ranges.overlaps(&(from..from + length)), asked.contains(&true));
+                prop_assert_eq!(ranges.covers(&(from..from + length)), !asked.contains(&false));
+                prop_assert_eq!(ranges.len(), model.split(|is_in| !is_in).filter(|run| !run.is_empty()).count());
             }
-            let asked = &model[from as usize..][..length as usize];
-            prop_assert_eq!(ranges.overlaps(&(from..from + length)), asked.contains(&true));
-            prop_assert_eq!(ranges.covers(&(from..from + length)), !asked.contains(&false));
-            prop_assert_eq!(ranges.len(), model.split(|is_in| !is_in).filter(|run| !run.is_empty()).count());
-        }
 
-        #[test]
-        fn later_writes_cover_earlier_ones(writes in vec((0..32usize, vec(any::<u8>(), 1..9)), 0..12)) {
-            let (mut dirty, mut model, mut found) = (Dirty::default(), [None; 32], [None; 32]);
-            for (offset, mut data) in writes {
-                data.truncate(8 - offset % 8);
-                dirty.write(offset as u64, &data, 8);
-                model[offset..].iter_mut().zip(data).for_each(|(place, byte)| *place = Some(byte));
-            }
-            for (start, bytes) in dirty.0 {
-                prop_assert!(start % 8 + bytes.len() as u64 <= 8);
-                for (place, byte) in found[start as usize..].iter_mut().zip(bytes) {
-                    prop_assert_eq!(place.replace(byte), None);
+            #[test]
+            fn later_writes_cover_earlier_ones(writes in vec((0..32usize, vec(any::<u8>(), 1..9)), 0..12)) {
+    let mut dirty = Dirty::default();
+    let mut model = [None; 32];
+    let mut found = [None; 32];
+                for (offset, mut data) in writes {
+                    data.truncate(8 - offset % 8);
+                    dirty.write(offset as u64, &data, 8);
+                    model[offset..].iter_mut().zip(data).for_each(|(place, byte)| *place = Some(byte));
                 }
+                for (start, bytes) in dirty.0 {
+                    prop_assert!(start % 8 + bytes.len() as u64 <= 8);
+                    for (place, byte) in found[start as usize..].iter_mut().zip(bytes) {
+                        prop_assert_eq!(place.replace(byte), None);
+                    }
+                }
+                prop_assert_eq!(found, model);
             }
-            prop_assert_eq!(found, model);
         }
-    }
 }

@@ -18,9 +18,9 @@ use minfs_client::Reason;
 use minfs_client::files::{Opened, Patch, TransferError};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::pages::RETRY;
 use super::prefetch::Prefetched;
 use super::ranges::{Ranges, within};
+use super::show::Shrunk;
 use super::{File, OpenFile};
 use crate::errno::{PAUSE, Result, errno, gone, patiently};
 use crate::fs::{Fs, locked};
@@ -35,28 +35,30 @@ const SEQUENTIAL: u64 = 128 << 10;
 /// Prefetched data is discarded when its reader has been idle for this long.
 const IDLE: Duration = Duration::from_secs(5);
 
-/// The time after a size query within which the kernel is assumed to have made both of its attempts to read a page.
-const READ_WITHIN: Duration = Duration::from_millis(200);
-
 /// A file's cached block locations are discarded once this mount has overwritten more than this many separate ranges.
 const MAX_WRITTEN: usize = 1024;
 
 /// The cached block locations of a file. They remain valid except for the ranges in `written`, which this mount has
 /// overwritten since.
 pub(super) struct View {
-    pub opened: Arc<Opened>,
+    opened: Arc<Opened>,
     written: Ranges,
 }
 
 impl View {
+    fn new(opened: Arc<Opened>) -> View {
+        let written = Ranges::default();
+        View { opened, written }
+    }
+
     /// Updates the view after `patch` was committed to a file of `size` bytes. Returns `None` if the blocks must be
     /// located again.
     pub(super) fn after(mut self, patch: &Patch, size: u64) -> Option<View> {
-        match patch.appends {
-            true => self.written.insert(size..u64::MAX),
-            false => {
-                let ranges = patch.content.iter().map(|(at, data)| *at..at + data.len() as u64);
-                ranges.for_each(|range| self.written.insert(range));
+        if patch.appends {
+            self.written.insert(size..u64::MAX);
+        } else {
+            for (at, data) in &patch.content {
+                self.written.insert(*at..at + data.len() as u64);
             }
         }
         (!patch.content.is_empty() && self.written.len() <= MAX_WRITTEN).then_some(self)
@@ -81,11 +83,8 @@ pub(super) struct ReadAhead {
 impl ReadAhead {
     pub(super) fn clear_if_idle(&mut self) {
         // A reader that is waiting for a prefetch does not count as idle.
-        if self
-            .fetches
-            .iter()
-            .any(|(_, fetch)| fetch.strong_count() > Some(1))
-        {
+        let is_awaited = |fetch: &Fetch| fetch.strong_count() > Some(1);
+        if self.fetches.iter().any(|(_, fetch)| is_awaited(fetch)) {
             self.used = Some(Instant::now());
         }
         if self.used.is_some_and(|used| used.elapsed() > IDLE) {
@@ -102,20 +101,16 @@ impl ReadAhead {
             .any(|(fetched, _)| fetched.contains(&range.start));
         if !is_same || !is_fetched && range.start != self.streak.end {
             *self = Self::default();
-            (self.of, self.streak) = (Some(opened.clone()), range.clone());
+            self.of = Some(opened.clone());
+            self.streak = range.clone();
         }
         let faded = self
             .used
             .map_or(0.0, |used| (-used.elapsed().as_secs_f64()).exp());
         self.recent = self.recent * faded + (range.end - range.start) as f64;
-        (self.streak.end, self.used) = (self.streak.end.max(range.end), Some(Instant::now()));
-        while self
-            .fetches
-            .front()
-            .is_some_and(|(first, _)| first.end <= range.start)
-        {
-            self.fetches.pop_front();
-        }
+        self.streak.end = self.streak.end.max(range.end);
+        self.used = Some(Instant::now());
+        self.fetches.retain(|(fetched, _)| fetched.end > range.start);
         let taken = self.streak.end - self.streak.start;
         let window = if taken < SEQUENTIAL {
             0
@@ -126,11 +121,8 @@ impl ReadAhead {
         while at < (range.start + window).min(opened.node().size) {
             let end = (at + 1).next_multiple_of(window.next_power_of_two().min(FETCH));
             let fetched = at..end.min(opened.node().size);
-            let Ok(room) = fs
-                .read_ahead
-                .clone()
-                .try_acquire_many_owned((fetched.end - at) as u32)
-            else {
+            let bytes = (fetched.end - at) as u32;
+            let Ok(room) = fs.read_ahead.clone().try_acquire_many_owned(bytes) else {
                 break;
             };
             let chunks = opened.stream(fetched.clone()).try_collect();
@@ -193,8 +185,7 @@ impl File {
         fs.leases.keep(&address, opened.node(), tick);
         state.accept(opened.node(), asked);
         if state.node.version == opened.node().version {
-            let (opened, written) = (Arc::new(opened), Ranges::default());
-            state.view = Some(View { opened, written });
+            state.view = Some(View::new(Arc::new(opened)));
         }
         Ok(())
     }
@@ -212,10 +203,7 @@ impl File {
                 state.known.add(fs, 0, &data)
             }
             Prefetched::Locations(opened) if opened.node().version == state.node.version => {
-                state.view.get_or_insert(View {
-                    opened,
-                    written: Ranges::default(),
-                });
+                state.view.get_or_insert(View::new(opened));
             }
             Prefetched::Content(..) | Prefetched::Locations(_) => (),
         }
@@ -224,15 +212,15 @@ impl File {
 
     fn plan(&self, wanted: &Range<u64>) -> ReadStep {
         let state = self.state();
-        let range = wanted.start..wanted.end.min(state.pending.size_after(state.node.size));
+        let range = wanted.start..wanted.end.min(state.size());
         let Some(buffered) = state.pending.overlay(&range, state.node.size) else {
             return ReadStep::Flush;
         };
         let buffered = [state.known.bytes_in(&range), buffered].concat();
         let mut covered = Ranges::default();
-        buffered
-            .iter()
-            .for_each(|(at, data)| covered.insert(*at..at + data.len() as u64));
+        for (at, data) in &buffered {
+            covered.insert(*at..at + data.len() as u64);
+        }
         let committed = range.start..range.end.min(state.node.size);
         if committed.is_empty() || covered.covers(&committed) {
             return ReadStep::Read(range, None, buffered);
@@ -320,7 +308,8 @@ impl File {
         let fetches = ahead
             .map(|it| locked(it).advance(fs, opened, range))
             .unwrap_or_default();
-        let (mut chunks, mut rest) = (Vec::new(), range.start..range.end.min(opened.node().size));
+        let mut chunks = Vec::new();
+        let mut rest = range.start..range.end.min(opened.node().size);
         for (mut start, fetch) in fetches {
             let Some(fetched) = fetch.await.filter(|_| start <= rest.start) else {
                 break;
@@ -353,7 +342,7 @@ impl OpenFile {
         is_direct: bool,
     ) -> Result<Vec<Bytes>> {
         self.check()?;
-        let (file, asked) = (&self.file, Instant::now());
+        let file = &self.file;
         fs.note_use(file.state().address.tree);
         file.refresh(fs, if is_direct { Duration::ZERO } else { Duration::MAX })
             .await?;
@@ -361,55 +350,29 @@ impl OpenFile {
             return file.read(fs, wanted, Some(self)).await;
         }
         file.state().kernel.fill();
+        let mut _shrinking = None;
         loop {
-            let mut chunks = file.read(fs, wanted.clone(), Some(self)).await?;
+            let chunks = file.read(fs, wanted.clone(), Some(self)).await?;
             let end = wanted.start + chunks.iter().map(|chunk| chunk.len() as u64).sum::<u64>();
-            let is_safe = {
-                let mut state = file.state();
-                let size = state.pending.size_after(state.node.size);
-                // The file grew during the read, and the kernel may already know the new size. Read again.
-                if end < wanted.end.min(state.kernel.size).min(size) {
-                    continue;
-                }
-                end == wanted.end || state.kernel.cut(end, end <= size, asked, Instant::now())
-            };
-            if is_safe {
-                let held = file.state().kernel.holds_cut(end, pid, Instant::now());
-                if let Some(until) = held.filter(|_| end < wanted.end) {
-                    tokio::time::sleep_until(until.into()).await;
-                }
+            if end == wanted.end {
                 return Ok(chunks);
             }
-            let last_refusal = locked(&self.refused).replace(Instant::now());
-            if last_refusal.is_some_and(|at| at.elapsed() < 10 * READ_WITHIN)
-                && let Some(rest) = self.former_bytes(end..wanted.end).await
-            {
-                chunks.push(rest);
+            // The kernel pads a short reply with zeros, which must lie beyond its size.
+            if end < file.state().kernel.ceiling && file.state().has_shrunk() {
+                match file.shrink(fs).await {
+                    Shrunk::Confirmed(guard) => _shrinking = Some(guard),
+                    Shrunk::Assumed => (),
+                    // The error unlocks the pages. It reaches the program only if the kernel's retry fails, too.
+                    Shrunk::Blocked => return Err(Errno::EINTR),
+                }
+            }
+            file.wait_for_truncation(pid).await;
+            let kernel = &mut file.state().kernel;
+            if end >= kernel.ceiling && kernel.truncator.is_none() {
+                kernel.fill();
                 return Ok(chunks);
             }
-            // The kernel retries a failed page read once. Only a second failure reaches the program, which normally
-            // retries on `EINTR`.
-            tokio::time::sleep(RETRY).await;
-            return Err(Errno::EINTR);
         }
-    }
-
-    /// Returns the content of `range` from before another client truncated the file.
-    ///
-    /// This is the fallback when the kernel may still use the old, larger size. A short read would then show zeros that
-    /// nobody wrote, and a second error would kill a program that has mapped the page. Returns `None` if the old
-    /// content is unavailable, or if the program already knows the new size.
-    async fn former_bytes(&self, range: Range<u64>) -> Option<Bytes> {
-        let knows_cut = |(size, at): (u64, Instant)| size <= range.start && at.elapsed() < READ_WITHIN;
-        let former = self.file.state().former.clone();
-        let former = former.filter(|_| !locked(&self.told_size).is_some_and(knows_cut))?;
-        let read = former.read_at(range.start, (range.end - range.start) as usize);
-        let rest = tokio::time::timeout(READ_WITHIN * 10, read).await.ok()?.ok()?;
-        let kernel = &mut self.file.state().kernel;
-        // Mark these pages as stale, so that the next revalidation drops them.
-        kernel.fill();
-        kernel.outdate();
-        (range.start + rest.len() as u64 >= range.end.min(kernel.ceiling())).then_some(rest)
     }
 }
 

@@ -2,19 +2,22 @@
 //! *showing* a version. The module `pages` explains the rules.
 //!
 //! Invariant: the size in every reply about an open file comes from [`File::show`], except in the reply to a
-//! truncation.
+//! truncation or a probe.
 
-use std::ops::Deref;
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use fuser::FileAttr;
-use tokio::time::{sleep_until, timeout};
+use fuser::{FileAttr, INodeNo, Notifier};
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
 
 use super::File;
-use super::pages::Pages;
+use super::pages::{Growth, KernelView, Pages, Resize};
 use crate::errno::Result;
 use crate::fs::Fs;
+use crate::probe::Probe;
+use crate::processes::{has_run, this_thread};
 
 /// The interval at which an open file is polled for changes while the kernel does not request its attributes. Polling
 /// is needed because `sendfile`, memory mappings and appends never request attributes.
@@ -24,11 +27,20 @@ const FOLLOW: Duration = Duration::from_millis(300);
 /// and locks wait without a timeout, because they need content anyway.
 const LAST_BYTE_WITHIN: Duration = Duration::from_secs(1);
 
+/// The time after which the mount stops trying to lower the kernel's size. This ends a deadlock: a write that extends
+/// the file makes the kernel ignore all sizes, and may itself wait for the page that a read keeps locked.
+const SHRINK_WITHIN: Duration = Duration::from_secs(2);
+
+/// The interval at which the mount checks whether a change of the kernel's size has finished.
+const POLL: Duration = Duration::from_millis(1);
+
 /// The event that triggers an update of the kernel's view of a file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RefreshReason {
-    /// The kernel requested the file's attributes or looked up its name.
+    /// The kernel requested the file's attributes.
     Stat,
+    /// The kernel looked up or created a name of the file. It may hold a directory's lock, which a probe would wait for.
+    Entry,
     /// The kernel requested the attributes in preparation for a read or seek.
     Read,
     /// A lock is granted.
@@ -37,22 +49,32 @@ pub(crate) enum RefreshReason {
     Other,
 }
 
-/// A guard that marks a running call during which the kernel may ignore the file sizes that the mount reports.
-pub(crate) struct Resizing<F: Deref<Target = File>>(F);
+/// A guard that a call which sets the kernel's size holds until its reply has been sent.
+pub(crate) struct Resizing(Arc<File>);
 
-impl<F: Deref<Target = File>> Resizing<F> {
-    fn begin(file: F) -> Self {
-        file.state().kernel.resizing += 1;
-        Resizing(file)
+impl Drop for Resizing {
+    fn drop(&mut self) {
+        self.0.state().kernel.resizing -= 1;
     }
 }
 
-impl<F: Deref<Target = File>> Drop for Resizing<F> {
+/// A guard that keeps notifications and direct writes from raising the kernel's size.
+pub(super) struct Shrinking(Arc<File>);
+
+impl Drop for Shrinking {
     fn drop(&mut self) {
-        let kernel = &mut self.0.state().kernel;
-        kernel.resizing -= 1;
-        kernel.disturb(Instant::now());
+        self.0.state().kernel.shrinking -= 1;
     }
+}
+
+/// The outcome of [`File::shrink`].
+pub(super) enum Shrunk {
+    /// The kernel's size does not exceed the file's size.
+    Confirmed(Arc<Shrinking>),
+    /// The mount cannot probe its files, and must trust that the kernel adopts the size from the next reply.
+    Assumed,
+    /// Another call is in the way, which may be waiting for a page that is being read.
+    Blocked,
 }
 
 impl File {
@@ -63,106 +85,179 @@ impl File {
         fs: &Arc<Fs>,
         occasion: RefreshReason,
     ) -> Result<FileAttr> {
-        let asked = Instant::now();
         let is_private = {
             let mut state = self.state();
-            state.shown_at = asked;
+            state.shown_at = Instant::now();
             state.is_unnamed && occasion == RefreshReason::Read
         };
         self.refresh(fs, if is_private { Duration::MAX } else { Duration::ZERO })
             .await?;
-        Ok(self.show(fs, occasion, asked).await)
+        if occasion != RefreshReason::Entry && self.state().has_shrunk() {
+            let shrunk = self.shrink(fs).await;
+            if matches!(shrunk, Shrunk::Assumed) && occasion != RefreshReason::Lock {
+                // A notification would make the kernel ignore this reply.
+                return Ok(self.attr_for_probe());
+            }
+        }
+        Ok(self.show(fs, occasion).await)
     }
 
-    /// Brings the kernel's cache up to the last known version of the file, and returns that version's attributes.
-    /// `asked` is the arrival time of the request.
-    pub(crate) async fn show(
-        self: &Arc<Self>,
-        fs: &Arc<Fs>,
-        occasion: RefreshReason,
-        asked: Instant,
-    ) -> FileAttr {
-        let answers = matches!(occasion, RefreshReason::Stat | RefreshReason::Read);
+    /// Lowers the kernel's size after another client has truncated the file.
+    pub(super) async fn shrink(self: &Arc<Self>, fs: &Arc<Fs>) -> Shrunk {
+        let shrunk = timeout(SHRINK_WITHIN, Box::pin(self.shrink_by_probe(fs))).await;
+        shrunk.unwrap_or(Some(Shrunk::Blocked)).unwrap_or_else(|| {
+            let mut state = self.state();
+            let size = state.size();
+            state.kernel.lower(size);
+            state.kernel.ceiling = state.kernel.size;
+            Shrunk::Assumed
+        })
+    }
+
+    async fn shrink_by_probe(self: &Arc<Self>, fs: &Arc<Fs>) -> Option<Shrunk> {
+        let probe = Probe::open(fs, self).await?;
+        self.state().kernel.begin_shrinking();
+        let guard = Arc::new(Shrinking(self.clone()));
+        let mut revalidation: Option<(u64, JoinHandle<()>)> = None;
         loop {
-            let (seen, has_grown) = {
-                let state = self.state();
-                let attr = state.attr(self.number);
-                (attr, state.kernel.needs_last_byte(attr.size, answers))
-            };
-            let last = match has_grown {
-                true => self.byte_at(fs, seen.size - 1, occasion).await,
-                false => None,
-            };
-            let showing = self.showing.clone().lock_owned().await;
-            if self.is_behind() {
-                self.settled().await;
-            }
-            let (attr, drops, last) = {
+            let (epoch, raisers) = {
                 let mut state = self.state();
-                let present = state.attr(self.number);
-                if !state.kernel.shows(present.size) && state.kernel.settles_at(Instant::now()).is_some() {
+                let size = state.size();
+                state.kernel.lower(size);
+                (state.kernel.epoch, state.kernel.raisers())
+            };
+            for Resize { thread, end } in raisers {
+                self.wait_until(|kernel| kernel.resizing == 0).await;
+                // After the reply to a direct write, some kernels drop the written pages before they raise the size.
+                if has_run(thread).await && probe.size()? < end {
+                    return Some(Shrunk::Blocked);
+                }
+            }
+            {
+                let mut state = self.state();
+                state.kernel.measured(probe.size()?, epoch);
+                if !state.has_shrunk() {
+                    return Some(Shrunk::Confirmed(guard));
+                }
+                if state.kernel.epoch != epoch {
                     continue;
                 }
-                let attr = match state.kernel.needs_last_byte(present.size, answers) {
-                    false => present,
-                    // The file has grown again. Report the size seen earlier, or a constantly growing file would keep
-                    // this loop from ending.
-                    true if has_grown && (state.kernel.size..=present.size).contains(&seen.size) => seen,
-                    true => continue,
+            }
+            // A revalidation of an earlier epoch may have set a size that is still too large, and now waits for a page.
+            if revalidation
+                .as_ref()
+                .is_none_or(|(began, task)| *began != epoch || task.is_finished())
+            {
+                revalidation = Some((epoch, probe.revalidate(guard.clone())));
+            }
+            sleep(POLL).await;
+        }
+    }
+
+    /// Returns attributes that can only lower the kernel's size.
+    pub(crate) fn attr_for_probe(&self) -> FileAttr {
+        let state = self.state();
+        FileAttr {
+            size: state.kernel.size,
+            ..state.attr(self.number)
+        }
+    }
+
+    pub(super) async fn wait_until(&self, holds: impl Fn(&KernelView) -> bool) {
+        while !holds(&self.state().kernel) {
+            sleep(POLL).await;
+        }
+    }
+
+    /// Brings the kernel's cache up to the last known version of the file, and returns that version's attributes. A
+    /// size that is too large is left to [`Self::shrink`].
+    pub(crate) async fn show(self: &Arc<Self>, fs: &Arc<Fs>, occasion: RefreshReason) -> FileAttr {
+        loop {
+            let seen = self.state().attr(self.number);
+            let has_grown = seen.size > self.state().kernel.size;
+            let mut last = None;
+            if has_grown {
+                last = self.byte_at(fs, seen.size - 1, occasion).await;
+                self.wait_until(|kernel| kernel.shrinking == 0).await;
+            }
+            let showing = self.showing.clone().lock_owned().await;
+            let (attr, grows, growth) = {
+                let mut state = self.state();
+                let present = state.attr(self.number);
+                let attr = if present.size <= state.kernel.size {
+                    present
+                } else if has_grown && (state.kernel.size..=present.size).contains(&seen.size) {
+                    // Report the size seen earlier, or a constantly growing file would keep this loop from ending.
+                    seen
+                } else {
+                    continue;
                 };
-                let (last, now) = (
-                    last.filter(|_| state.kernel.needs_last_byte(attr.size, answers)),
-                    Instant::now(),
-                );
-                state.shown_at = now;
-                (
-                    attr,
-                    state.kernel.show(attr.size, answers.then_some(asked), now),
-                    last,
-                )
+                state.shown_at = Instant::now();
+                (attr, attr.size > state.kernel.size, state.kernel.show(attr.size))
             };
-            if drops || last.is_some() {
-                let (last, resizing) = (
-                    last.map(|byte| (attr.size - 1, byte)),
-                    Resizing::begin(self.clone()),
-                );
-                fs.notices.show(self.number, drops, last, showing, resizing).await;
+            if grows || growth.drops_from.is_some() {
+                let file = self.clone();
+                let notice = fs.notices.send(move |notifier, _| {
+                    let _showing = showing;
+                    if growth.drops_from.is_some() {
+                        notifier.inval_inode(INodeNo(file.number), 0, 0)?;
+                    }
+                    Ok(!grows || file.raise(notifier, growth, attr.size, last)?)
+                });
+                if notice.await == Some(false) {
+                    continue;
+                }
+            }
+            // Make the kernel ignore a reply that would lower its size. It would clear the rest of the last page at an
+            // unknown time, perhaps after the file has grown again.
+            if occasion != RefreshReason::Other && attr.size < self.state().kernel.ceiling {
+                fs.notices.drop_attributes(self.number);
             }
             return attr;
         }
     }
 
-    fn is_behind(&self) -> bool {
-        let state = self.state();
-        !state.kernel.shows(state.pending.size_after(state.node.size))
-    }
-
-    async fn settled(&self) {
-        let settles_at = self.state().kernel.settles_at(Instant::now());
-        if let Some(at) = settles_at {
-            sleep_until(at.into()).await;
+    /// Raises the kernel's size to `end` by storing the file's `last` byte. Returns false if `growth` must start over.
+    fn raise(&self, notifier: &Notifier, growth: Growth, end: u64, last: Option<u8>) -> io::Result<bool> {
+        let mut state = self.state();
+        if !state.kernel.allows(growth) {
+            return Ok(false);
         }
+        state.kernel.grow(end);
+        let Some(byte) = last else {
+            return Ok(true);
+        };
+        let thread = this_thread();
+        state.kernel.store = Some(Resize { thread, end });
+        drop(state);
+        let stored = notifier.store(INodeNo(self.number), end - 1, &[byte]);
+        self.state().kernel.store = None;
+        // Invalidate the stored byte again. It only served to raise the size, and may already be stale.
+        notifier.inval_inode(INodeNo(self.number), end as i64 - 1, 1)?;
+        stored.map(|()| true)
     }
 
-    /// Waits until the kernel has finished adopting a smaller size, which a write would interfere with. Returns a guard
-    /// to hold during the write.
-    pub(crate) async fn begin_write(&self) -> Resizing<&File> {
-        loop {
-            {
-                let kernel = &mut self.state().kernel;
-                if kernel.settles_at(Instant::now()).is_none() {
-                    kernel.resizing += 1;
-                    return Resizing(self);
-                }
-            }
-            self.settled().await;
+    pub(crate) fn resizing(self: &Arc<Self>) -> Resizing {
+        let kernel = &mut self.state().kernel;
+        kernel.resizing += 1;
+        kernel.last_call = None;
+        kernel.truncator = None;
+        Resizing(self.clone())
+    }
+
+    /// Waits until the kernel has applied a local truncation. A request of the truncating thread proves that it has.
+    pub(super) async fn wait_for_truncation(&self, reader: u32) {
+        let (truncator, epoch) = {
+            let kernel = &self.state().kernel;
+            (kernel.truncator, kernel.epoch)
+        };
+        if let Some(thread) = truncator.filter(|thread| *thread != reader) {
+            self.wait_until(|kernel| kernel.resizing == 0 || kernel.truncator.is_none())
+                .await;
+            has_run(thread).await;
         }
-    }
-
-    /// Returns a guard. While it exists, the mount assumes that the kernel may ignore the file size from a reply or a
-    /// short read.
-    pub(crate) fn resizing(&self) -> Resizing<&File> {
-        Resizing::begin(self)
+        let kernel = &mut self.state().kernel;
+        kernel.truncator.take_if(|_| kernel.epoch == epoch);
     }
 
     /// Reads one byte. Returns `None` on failure, in which case the kernel learns the new size from a later reply.
@@ -170,7 +265,9 @@ impl File {
         let read = self.read(fs, offset..offset + 1, None);
         let chunks = match occasion {
             RefreshReason::Read | RefreshReason::Lock => read.await,
-            RefreshReason::Stat | RefreshReason::Other => timeout(LAST_BYTE_WITHIN, read).await.ok()?,
+            RefreshReason::Stat | RefreshReason::Entry | RefreshReason::Other => {
+                timeout(LAST_BYTE_WITHIN, read).await.ok()?
+            }
         };
         chunks.ok()?.concat().pop()
     }
@@ -184,7 +281,7 @@ impl File {
         let mut state = self.state();
         let attr = state.attr(self.number);
         let size = size.min(attr.size);
-        state.kernel.truncate(size, pid, Instant::now());
+        state.kernel.truncate(size, pid);
         Ok(FileAttr { size, ..attr })
     }
 
@@ -208,20 +305,21 @@ impl File {
                 return;
             };
             state.shown_at = began;
-            let size = state.pending.size_after(state.node.size);
+            let size = state.size();
             if state.kernel.shows(size) && fs.leases.version(state.address.inode) == Some(state.node.version)
             {
                 return;
             }
             following
         };
-        let (file, fs) = (self.clone(), fs.clone());
+        let file = self.clone();
+        let fs = fs.clone();
         tokio::spawn(async move {
             let _held = (following, fs.followers.acquire().await);
             // Skip the update if a kernel request arrived in the meantime. That request does the update itself, and a
             // notification would make the kernel ignore its reply.
             if file.glance(&fs).await.is_ok() && file.state().shown_at == began {
-                file.show(&fs, RefreshReason::Other, began).await;
+                file.show(&fs, RefreshReason::Other).await;
             }
         });
     }
@@ -232,12 +330,12 @@ impl File {
         self.refresh_by(fs, Duration::ZERO, true).await?;
         let needs_blocks = {
             let state = self.state();
-            state.view.is_none() && state.kernel.needs_last_byte(state.node.size, false)
+            state.view.is_none() && state.node.size > state.kernel.size
         };
-        match needs_blocks {
-            true => self.locate_by(fs, true).await,
-            false => Ok(()),
+        if needs_blocks {
+            self.locate_by(fs, true).await?;
         }
+        Ok(())
     }
 
     /// Makes the kernel write back the pages that were dirtied through memory mappings.
@@ -250,7 +348,11 @@ impl File {
             }
             state.kernel.pages = Pages::None;
         }
-        let resizing = Resizing::begin(self.clone());
-        fs.notices.show(self.number, true, None, showing, resizing).await;
+        let number = INodeNo(self.number);
+        let notice = fs.notices.send(move |notifier, _| {
+            let _showing = showing;
+            notifier.inval_inode(number, 0, 0)
+        });
+        notice.await;
     }
 }

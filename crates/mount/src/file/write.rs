@@ -19,9 +19,10 @@ use minfs_client::proto::blocks::MAX_INLINE_BYTES;
 use minfs_client::proto::v1::{Write, Written};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::pages::Growth;
 use super::pending::{Commit, Placement, Request, TooLarge, Turn, WriteSession, bytes_of, is_edit};
 use super::prefetch::SMALL;
-use super::{File, OpenFile, State};
+use super::{File, OpenFile, Resizing, State};
 use crate::attributes::{now, set_patched};
 use crate::errno::{Result, errno, gone};
 use crate::fs::{Fs, locked};
@@ -40,7 +41,7 @@ pub(crate) struct Admitted {
     room: OwnedSemaphorePermit,
     /// Whether the writer is unprivileged, so that the commit must clear the setuid bit. Another client may have set
     /// that bit just now.
-    pub(crate) clears_setuid: bool,
+    clears_setuid: bool,
 }
 
 impl WriteSession for Session {
@@ -132,17 +133,16 @@ impl State {
 }
 
 impl File {
-    /// Records how a write affects the page cache. Returns the offset from which pages must be dropped before the write
-    /// returns, if any.
-    pub(crate) fn meets_pages(
+    /// Records how a buffered write affects the page cache. Returns a growth if the write bypasses that cache.
+    pub(crate) fn meet_pages(
         &self,
         range: &Range<u64>,
         placement: Placement,
         is_direct: bool,
-    ) -> Option<u64> {
+    ) -> Option<Growth> {
         let kernel = &mut self.state().kernel;
         if is_direct {
-            return kernel.write_directly(range, Instant::now());
+            return Some(kernel.write_directly(range));
         }
         kernel.fill();
         // The final offset of an append is decided at commit time, so the kernel may have cached the data at the wrong
@@ -153,9 +153,27 @@ impl File {
         None
     }
 
-    /// Records that a write is about to return. `end` is the offset at which the kernel believes that the write ended.
-    pub(crate) fn note_written(&self, end: u64) {
-        self.state().kernel.grow(end, Instant::now());
+    /// Records that a write of `thread` is about to return. `end` is the offset at which the kernel believes that the
+    /// write ended. Returns `None` if `growth` must start over.
+    pub(crate) fn try_finish_write(
+        self: &Arc<Self>,
+        thread: u32,
+        end: u64,
+        growth: Option<Growth>,
+    ) -> Option<Resizing> {
+        let resizing = self.resizing();
+        let kernel = &mut self.state().kernel;
+        if growth.is_some_and(|growth| !kernel.allows(growth)) {
+            return None;
+        }
+        kernel.write(end, thread);
+        Some(resizing)
+    }
+
+    /// Begins the growth of a direct write again, once the kernel's size has been lowered.
+    pub(crate) async fn restart_growth(&self, range: &Range<u64>) -> Growth {
+        self.wait_until(|kernel| kernel.shrinking == 0).await;
+        self.state().kernel.write_directly(range)
     }
 
     /// Starts committing all buffered writes.
@@ -318,7 +336,13 @@ impl File {
 
 impl OpenFile {
     /// Waits until the write buffer has room for `length` bytes.
-    pub(crate) async fn admit(&self, fs: &Arc<Fs>, pid: u32, length: usize) -> Result<Admitted> {
+    pub(crate) async fn admit(
+        &self,
+        fs: &Arc<Fs>,
+        pid: u32,
+        length: usize,
+        clears_setuid: bool,
+    ) -> Result<Admitted> {
         let session = fs.sessions.of(pid).await?;
         let room = match fs.write_buffer.clone().try_acquire_many_owned(length as u32) {
             Ok(room) => room,
@@ -328,7 +352,7 @@ impl OpenFile {
             session,
             pid,
             room,
-            clears_setuid: false,
+            clears_setuid,
         })
     }
 

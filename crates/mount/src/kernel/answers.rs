@@ -37,9 +37,10 @@ pub(super) fn sized(size: u32) -> impl FnOnce(ReplyXattr, Vec<u8>) {
 /// boundaries. Write-only descriptors bypass it too, because `fcntl` can turn on `O_APPEND` later. Other descriptors
 /// can read, so the page cache is worth more to them.
 pub(super) fn caching(flags: i32) -> FopenFlags {
-    match has(flags, OFlags::APPEND | OFlags::WRONLY) {
-        true => FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_DIRECT_IO,
-        false => FopenFlags::FOPEN_KEEP_CACHE,
+    if has(flags, OFlags::APPEND | OFlags::WRONLY) {
+        FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_DIRECT_IO
+    } else {
+        FopenFlags::FOPEN_KEEP_CACHE
     }
 }
 

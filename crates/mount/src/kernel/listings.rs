@@ -45,10 +45,8 @@ impl Fs {
     /// Looks up a listed entry in the cache alone. Returns `None` for an open file, whose attributes must go through
     /// `File::show`.
     fn look_up_cached(&self, directory: u64, entry: &ReaddirEntry) -> Option<(ChildName, FileAttr)> {
-        let (parent, place) = (
-            self.present(directory).ok()?,
-            ChildName::new(directory, &entry.name),
-        );
+        let parent = self.present(directory).ok()?;
+        let place = ChildName::new(directory, &entry.name);
         let node = self.leases.child(parent.inode, &place.name)?;
         (node.inode == entry.number && self.open_file(entry.number).is_none())
             .then(|| (place.clone(), self.enter(&parent, place, &node)))

@@ -13,7 +13,7 @@ use std::io::{self, IoSlice};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::atomic::Ordering;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use fuser::{
@@ -25,14 +25,14 @@ use fuser::{
 };
 use futures::FutureExt;
 use minfs_client::names::escape;
-use minfs_client::proto::v1::{Lock, LockConflict, LockMode};
+use minfs_client::proto::v1::{Lock, LockMode};
 use minfs_client::{AttributeChange, Node};
 use rustix::fs::{FileType, OFlags};
 use tokio::sync::oneshot;
 
-use self::answers::{caching, done, sized};
+use self::answers::{GENERATION, caching, done, sized};
 use self::write::Write;
-use crate::file::{END, has};
+use crate::file::{END, RefreshReason, has};
 use crate::inodes::ChildName;
 use crate::metadata::Changes;
 use crate::names::new_node;
@@ -79,7 +79,13 @@ fn uid_of(req: &Request) -> Option<u32> {
 
 async fn attributes_of(call: Call, ino: INodeNo, fh: Option<FileHandle>) -> Result<FileAttr, Errno> {
     call.fs.leases.gate(call.fs.inode_of(ino.0)).await;
-    let fresh = call.fs.getattr(ino.0, fh.map(|fh| fh.0));
+    // The kernel passes a handle when it revalidates before a cached read. Fail if that descriptor lost writes or locks
+    // when the session ended, so that the program cannot keep reading from the page cache.
+    if let Some(open) = fh.and_then(|fh| call.fs.open_files.get(fh.0).ok()) {
+        open.check()?;
+    }
+    let occasion = fh.map_or(RefreshReason::Stat, |_| RefreshReason::Read);
+    let fresh = call.fs.getattr(ino.0, occasion);
     call.fs.or_last(ino.0, |last| &last.root, fresh).await
 }
 
@@ -151,6 +157,14 @@ impl Filesystem for Requests {
     }
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        if let Some(attr) = self.fs.probed_by(req.pid()) {
+            if let Some(inode) = self.fs.inodes().get(attr.ino.0) {
+                inode.lookups += 1;
+            }
+            // Make the kernel ignore the attributes of this reply and all earlier ones, so that it waits for no page.
+            self.fs.notices.drop_attributes(attr.ino.0);
+            return reply.entry(&Duration::ZERO, &attr, GENERATION);
+        }
         let place = ChildName::new(parent.0, name);
         let entry = self.entry(req, &place);
         let work = |call: Call| async move {
@@ -171,12 +185,11 @@ impl Filesystem for Requests {
     }
 
     fn getattr(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
-        self.serve(
-            ("getattr", req),
-            reply,
-            |call| attributes_of(call, ino, fh),
-            self.attributes(req, ino),
-        );
+        if let Some(attr) = self.fs.probed_by(req.pid()).filter(|attr| attr.ino == ino) {
+            return reply.attr(&Duration::ZERO, &attr);
+        }
+        let work = |call| attributes_of(call, ino, fh);
+        self.serve(("getattr", req), reply, work, self.attributes(req, ino));
     }
 
     fn statx(
@@ -188,12 +201,8 @@ impl Filesystem for Requests {
         _: StatxMask,
         reply: ReplyStatx,
     ) {
-        self.serve(
-            ("getattr", req),
-            reply,
-            |call| attributes_of(call, ino, fh),
-            self.extended_attributes(req, ino),
-        );
+        let work = |call| attributes_of(call, ino, fh);
+        self.serve(("getattr", req), reply, work, self.extended_attributes(req, ino));
     }
 
     fn setattr(
@@ -233,9 +242,14 @@ impl Filesystem for Requests {
             if let Some(open) = fh.and_then(|fh| call.fs.open_files.get(fh.0).ok()) {
                 open.check()?;
             }
-            call.fs.setattr(by, ino.0, changes).await
+            let truncated = size.map(|_| call.fs.file(ino.0)).transpose()?;
+            let resizing = truncated.map(|file| file.resizing());
+            Ok((call.fs.setattr(by, ino.0, changes).await?, resizing))
         };
-        self.serve(("setattr", req), reply, work, self.attributes(req, ino));
+        let answer = self.attributes(req, ino);
+        self.serve(("setattr", req), reply, work, |reply, (attr, _resizing)| {
+            answer(reply, attr)
+        });
     }
 
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
@@ -260,12 +274,8 @@ impl Filesystem for Requests {
             device: rdev.into(),
             ..new_node(mode, owner)
         };
-        self.make(
-            ("mknod", req),
-            ChildName::new(parent.0, name),
-            (node, umask),
-            reply,
-        );
+        let place = ChildName::new(parent.0, name);
+        self.make(("mknod", req), place, (node, umask), reply);
     }
 
     fn mkdir(
@@ -279,12 +289,8 @@ impl Filesystem for Requests {
         reply: ReplyEntry,
     ) {
         let node = new_node(mode | FileType::Directory.as_raw_mode(), owner);
-        self.make(
-            ("mkdir", req),
-            ChildName::new(parent.0, name),
-            (node, umask),
-            reply,
-        );
+        let place = ChildName::new(parent.0, name);
+        self.make(("mkdir", req), place, (node, umask), reply);
     }
 
     fn symlink(
@@ -359,10 +365,8 @@ impl Filesystem for Requests {
         whiteout: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        let (from, to) = (
-            ChildName::new(parent.0, name),
-            ChildName::new(new_parent.0, new_name),
-        );
+        let from = ChildName::new(parent.0, name);
+        let to = ChildName::new(new_parent.0, new_name);
         let work = |call: Call| async move { call.fs.rename(call.pid, from, to, flags, whiteout).await };
         self.serve(("rename", req), reply, work, done);
     }
@@ -398,11 +402,9 @@ impl Filesystem for Requests {
         // A read that fills the page cache carries no lock owner, so a read with an owner is direct.
         let is_direct = owner.is_some();
         let work = |Call { fs, pid, .. }| async move {
-            let chunks = fs
-                .open_files
-                .get(fh.0)?
-                .read(&fs, pid, offset..offset + u64::from(size), is_direct)
-                .await?;
+            let open = fs.open_files.get(fh.0)?;
+            let wanted = offset..offset + u64::from(size);
+            let chunks = open.read(&fs, pid, wanted, is_direct).await?;
             fs.metrics
                 .read
                 .inc_by(chunks.iter().map(|chunk| chunk.len() as u64).sum());
@@ -511,11 +513,8 @@ impl Filesystem for Requests {
 
     fn statfs(&self, req: &Request, ino: INodeNo, reply: ReplyStatfs) {
         let work = |call: Call| async move {
-            call.unless_unmounting(
-                call.fs
-                    .or_last(ino.0, |last| &last.space, call.fs.space(ino.0))
-                    .await,
-            )
+            let fresh = call.fs.space(ino.0);
+            call.unless_unmounting(call.fs.or_last(ino.0, |last| &last.space, fresh).await)
         };
         self.serve(("statfs", req), reply, work, |reply, space| space.answer(reply));
     }
@@ -530,10 +529,8 @@ impl Filesystem for Requests {
         _: u32,
         reply: ReplyEmpty,
     ) {
-        let (attribute, flags) = (
-            (escape(name), Some(value.to_vec())),
-            XattrFlags::from_bits_truncate(flags),
-        );
+        let attribute = (escape(name), Some(value.to_vec()));
+        let flags = XattrFlags::from_bits_truncate(flags);
         let by = setter(req);
         let work = |call: Call| async move { call.fs.setxattr(by, ino.0, attribute, flags).await };
         self.serve(("setxattr", req), reply, work, done);
@@ -578,19 +575,14 @@ impl Filesystem for Requests {
             ..lock_of(owner, start, end, kind, pid)
         };
         let work = |call: Call| async move { call.fs.open_files.get(fh.0)?.test_lock(&call, lock).await };
-        self.serve(
-            ("getlk", req),
-            reply,
-            work,
-            |reply, conflict: Option<LockConflict>| {
-                let conflict = conflict.unwrap_or_default();
-                let kind = LOCK_MODES
-                    .iter()
-                    .position(|mode| *mode == conflict.mode())
-                    .unwrap_or_default();
-                reply.locked(conflict.start, conflict.end.min(END), kind as i32, conflict.pid);
-            },
-        );
+        self.serve(("getlk", req), reply, work, |reply, conflict| {
+            let conflict = conflict.unwrap_or_default();
+            let kind = LOCK_MODES
+                .iter()
+                .position(|mode| *mode == conflict.mode())
+                .unwrap_or_default();
+            reply.locked(conflict.start, conflict.end.min(END), kind as i32, conflict.pid);
+        });
     }
 
     fn setlk(
@@ -606,13 +598,8 @@ impl Filesystem for Requests {
         waits: bool,
         reply: ReplyEmpty,
     ) {
-        self.lock(
-            ("setlk", req),
-            fh,
-            lock_of(owner, start, end, kind, pid),
-            waits,
-            reply,
-        );
+        let lock = lock_of(owner, start, end, kind, pid);
+        self.lock(("setlk", req), fh, lock, waits, reply);
     }
 
     fn flock(
@@ -647,19 +634,18 @@ impl Filesystem for Requests {
         let work = |Call { fs, pid, .. }| async move {
             let open = fs.open_files.get(fh.0)?;
             by.drop_setuid(&fs, &open.file).await?;
-            open.allocate(&fs, pid, range, mode).await
+            let resizing = open.file.resizing();
+            open.allocate(&fs, pid, range, mode).await?;
+            Ok(resizing)
         };
-        self.serve(("fallocate", req), reply, work, done);
+        self.serve(("fallocate", req), reply, work, |reply, _resizing| reply.ok());
     }
 
     fn lseek(&self, req: &Request, _: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
         let work = |Call { fs, .. }| async move {
             let offset = u64::try_from(offset).map_err(|_| Errno::ENXIO)?;
-            fs.open_files
-                .get(fh.0)?
-                .file
-                .seek(&fs, offset, whence == SEEK_HOLE)
-                .await
+            let open = fs.open_files.get(fh.0)?;
+            open.file.seek(&fs, offset, whence == SEEK_HOLE).await
         };
         self.serve(("lseek", req), reply, work, |reply, found| {
             reply.offset(found as i64)
@@ -683,12 +669,16 @@ impl Filesystem for Requests {
         let work = |Call { fs, pid, .. }| async move {
             let (from, to) = (fs.open_files.get(from.0)?, fs.open_files.get(to.0)?);
             by.drop_setuid(&fs, &to.file).await?;
-            to.copy(&fs, pid, offset, &from, start..start.saturating_add(length))
-                .await
+            let resizing = to.file.resizing();
+            let range = start..start.saturating_add(length);
+            Ok((to.copy(&fs, pid, offset, &from, range).await?, resizing))
         };
-        self.serve(("copy_file_range", req), reply, work, |reply, copied| {
-            reply.written(copied as u32)
-        });
+        self.serve(
+            ("copy_file_range", req),
+            reply,
+            work,
+            |reply, (copied, _resizing)| reply.written(copied as u32),
+        );
     }
 
     // The following requests are unsupported. They are implemented only because fuser's defaults log a warning. After

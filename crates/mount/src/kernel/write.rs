@@ -8,7 +8,7 @@ use futures::FutureExt;
 use rustix::fs::OFlags;
 
 use super::uid_of;
-use crate::file::{Admitted, Placement, has};
+use crate::file::{Placement, has};
 use crate::requests::{Call, Requests};
 
 /// The smallest and the largest page size that a kernel may use.
@@ -58,19 +58,16 @@ impl Requests {
         let began = Instant::now();
         let length = write.data.len();
         let is_direct = write.is_direct;
+        let is_writeback = write.how.contains(WriteFlags::FUSE_WRITE_CACHE);
         let placement = write.placement();
         let range = write.offset..write.offset + length as u64;
         // Only direct writes need a sync here. After a synchronous write through the page cache, the kernel sends its
         // own `fsync`.
-        let syncs = is_direct && write.has(OFlags::SYNC | OFlags::DIRECT);
+        let mut syncs = is_direct && write.has(OFlags::SYNC | OFlags::DIRECT);
         let clears_setuid = if is_direct {
             write.how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID)
         } else {
-            !write.how.contains(WriteFlags::FUSE_WRITE_CACHE) && uid_of(req) != Some(0)
-        };
-        let by = move |mut admitted: Admitted| {
-            admitted.clears_setuid = clears_setuid;
-            admitted
+            !is_writeback && uid_of(req) != Some(0)
         };
         let uid = syncs.then(|| uid_of(req)).flatten();
         let open = match self.fs.open_files.get(write.handle.0) {
@@ -79,52 +76,60 @@ impl Requests {
         };
         let is_privileged = is_direct && open.file.has_privileges(clears_setuid);
         let _runtime = self.runtime.enter();
-        let needs_room = !write.how.contains(WriteFlags::FUSE_WRITE_CACHE)
-            && open.unchecked_growth(&self.fs, placement, length).is_some();
-        let resizing = open
-            .file
-            .begin_write()
-            .now_or_never()
-            .filter(|_| !is_privileged && !needs_room);
-        let admitted = resizing
-            .as_ref()
-            .map(|_| open.admit(&self.fs, req.pid(), length).now_or_never());
-        let buffered = admitted.flatten().map(|admitted| {
-            open.buffer(&self.fs, by(admitted?), placement, write.data)?;
-            Ok::<_, fuser::Errno>(open.file.meets_pages(&range, placement, is_direct))
-        });
-        if buffered == Some(Ok(None)) && !syncs {
-            open.file.note_written(range.end);
+        let needs_room = !is_writeback && open.unchecked_growth(&self.fs, placement, length).is_some();
+        let mut buffered = None;
+        if !is_privileged
+            && !needs_room
+            && let Some(admitted) = open
+                .admit(&self.fs, req.pid(), length, clears_setuid)
+                .now_or_never()
+        {
+            let result = admitted.and_then(|admitted| open.buffer(&self.fs, admitted, placement, write.data));
+            buffered = Some(result.map(|()| open.file.meet_pages(&range, placement, is_direct)));
+        }
+        if let Some(Ok(growth)) = buffered
+            && !syncs
+            && !is_writeback
+            && growth.is_none_or(|growth| growth.drops_from.is_none())
+            && let Some(_resizing) = open.file.try_finish_write(req.pid(), range.end, growth)
+        {
             self.fs.metrics.count("write", began, None);
             return reply.written(length as u32);
         }
-        drop(resizing);
         let data = buffered.map_or_else(|| write.data.to_vec(), |_| Vec::new());
         let work = |Call { fs, pid, .. }| async move {
-            if needs_room {
-                open.check_quota(&fs, placement, length).await?;
-            }
-            let _resizing = open.file.begin_write().await;
-            let meets_pages = match buffered {
+            let mut growth = match buffered {
                 Some(buffered) => buffered?,
                 None => {
+                    if needs_room {
+                        open.check_quota(&fs, placement, length).await?;
+                    }
                     if is_privileged {
                         open.file.drop_privileges(&fs, pid, clears_setuid).await?;
                     }
-                    open.buffer(&fs, by(open.admit(&fs, pid, length).await?), placement, &data)?;
-                    open.file.meets_pages(&range, placement, is_direct)
+                    let admitted = open.admit(&fs, pid, length, clears_setuid).await?;
+                    open.buffer(&fs, admitted, placement, &data)?;
+                    open.file.meet_pages(&range, placement, is_direct)
                 }
             };
-            if let Some(from) = meets_pages {
-                fs.notices.drop_range(open.file.number, from..range.end).await;
+            // Writing back mapped pages never changes the kernel's size.
+            if is_writeback {
+                return Ok(None);
             }
-            if syncs {
-                open.sync(&fs, uid).await?;
+            loop {
+                if let Some(from) = growth.and_then(|growth| growth.drops_from) {
+                    fs.notices.drop_range(open.file.number, from..range.end).await;
+                }
+                if std::mem::take(&mut syncs) {
+                    open.sync(&fs, uid).await?;
+                }
+                if let Some(resizing) = open.file.try_finish_write(pid, range.end, growth) {
+                    return Ok(Some(resizing));
+                }
+                growth = Some(open.file.restart_growth(&range).await);
             }
-            open.file.note_written(range.end);
-            Ok(())
         };
-        self.serve(("write", req), reply, work, move |reply, ()| {
+        self.serve(("write", req), reply, work, move |reply, _resizing| {
             reply.written(length as u32)
         });
     }

@@ -162,13 +162,11 @@ impl State {
                 if node.kind() == Kind::Directory {
                     self.holder.inherit(created, Session::clock());
                     let new = self.cache.open(created);
-                    (new.is_complete, new.writing) = (
-                        true,
-                        Writing {
-                            level: above.level + 1,
-                            ..above
-                        },
-                    );
+                    new.is_complete = true;
+                    new.writing = Writing {
+                        level: above.level + 1,
+                        ..above
+                    };
                 }
             }
             (Effect::Remove(_), &[_, removed]) => {
@@ -228,13 +226,13 @@ impl Changing {
 fn end_without_gap(size: u64, patch: &Patch) -> Option<u64> {
     let size = patch.write.truncate.map_or(size, |cut| size.min(cut));
     patch.write.ranges.is_empty().then_some(())?;
-    patch
-        .content
-        .iter()
-        .try_fold(size, |end, (at, data)| match patch.appends {
-            true => Some(end + data.len() as u64),
-            false => (*at <= end).then(|| end.max(at + data.len() as u64)),
-        })
+    patch.content.iter().try_fold(size, |end, (at, data)| {
+        if patch.appends {
+            Some(end + data.len() as u64)
+        } else {
+            (*at <= end).then(|| end.max(at + data.len() as u64))
+        }
+    })
 }
 
 impl Drop for Changing {
@@ -325,11 +323,9 @@ impl Leases {
             && state.holder.may_queue(directory, Session::clock())
             && state.behind.rooms.wants_more(quota)
         {
-            let (answer, this, session) = (
-                state.request(session, directory, WRITE),
-                self.clone(),
-                session.clone(),
-            );
+            let answer = state.request(session, directory, WRITE);
+            let this = self.clone();
+            let session = session.clone();
             tokio::spawn(async move {
                 let (asked, answer) = answer.await;
                 let mut state = this.state();

@@ -239,11 +239,9 @@ impl Effect {
                 .filter(|_| is_queued)
             {
                 Some((node, new)) => {
-                    (node.mode, node.uid, node.gid) = (
-                        new.mode.unwrap_or(node.mode),
-                        new.uid.unwrap_or(node.uid),
-                        new.gid.unwrap_or(node.gid),
-                    );
+                    node.mode = new.mode.unwrap_or(node.mode);
+                    node.uid = new.uid.unwrap_or(node.uid);
+                    node.gid = new.gid.unwrap_or(node.gid);
                     if let Some(mtime) = set.mtime {
                         keep_atime(node);
                         set_written(node, mtime);

@@ -25,7 +25,7 @@ use super::{Leases, Name, State};
 use crate::attributes::attr_of;
 use crate::fs::Fs;
 use crate::inodes::ChildName;
-use crate::processes::have_run;
+use crate::processes::has_run;
 
 /// The maximum time for which the kernel may cache a name or attributes.
 const TTL: Duration = Duration::from_secs(1);
@@ -133,7 +133,7 @@ impl Leases {
         if let Some(told) = state.kernel.told.remove(&directory) {
             let this = self.clone();
             let sweep = task(async move {
-                let _ = timeout(TTL, have_run(told.threads.into_keys().collect())).await;
+                let _ = timeout(TTL, join_all(told.threads.into_keys().map(has_run))).await;
                 let expired = this.expire(told.names);
                 if timeout(SLOW, expired.clone()).await.is_err() {
                     this.state().kernel.gates.push((directory, expired));
@@ -177,19 +177,15 @@ impl Leases {
                 .iter()
                 .chain(&kernel.gates)
                 .any(|(of, _)| *of == from.directory);
-        match is_kept {
-            true if state.name(to.directory, &to.place.name).is_some() => state
-                .kernel
-                .told
-                .entry(to.directory)
-                .or_default()
-                .names
-                .extend([name]),
-            true => state
-                .kernel
-                .gates
-                .push((to.directory, self.expire([name].into()))),
-            false => {}
+        if !is_kept {
+            return;
+        }
+        if state.name(to.directory, &to.place.name).is_some() {
+            let told = state.kernel.told.entry(to.directory).or_default();
+            told.names.extend([name]);
+        } else {
+            let expired = self.expire([name].into());
+            state.kernel.gates.push((to.directory, expired));
         }
     }
 }

@@ -178,10 +178,9 @@ impl Leases {
         loop {
             let last = renewals.borrow_and_update().clone();
             if let Some((sent, renewal)) = last {
-                description
-                    .take()
-                    .into_iter()
-                    .for_each(|it| session.tell(operation(Action::Describe(it))));
+                if let Some(description) = description.take() {
+                    session.tell(operation(Action::Describe(description)));
+                }
                 let mut state = self.state();
                 let duties = state.holder.renewed(sent, &renewal);
                 self.carry_out(&mut state, duties);
@@ -211,10 +210,9 @@ impl Leases {
             let state = &mut *self.state();
             let all = state.holder.give_up_all().leave;
             state.holder = Holder::default();
-            state
-                .session
-                .iter()
-                .for_each(|session| give_back(session, &all, false));
+            if let Some(session) = &state.session {
+                give_back(session, &all, false);
+            }
         }
         if let Some((session, last)) = self.last_queued() {
             session.barrier(last).await;
@@ -253,10 +251,8 @@ impl Leases {
             return;
         }
         leave.iter().for_each(|directory| state.cache.close(*directory));
-        let (sweeps, this) = (
-            join_all(leave.iter().map(|directory| self.sweep(state, *directory))),
-            self.clone(),
-        );
+        let sweeps = join_all(leave.iter().map(|directory| self.sweep(state, *directory)));
+        let this = self.clone();
         tokio::spawn(async move {
             sweeps.await;
             let mut state = this.state();
@@ -299,10 +295,8 @@ impl Leases {
         let answer = state.request(&session, directory, way);
         Some(async move {
             let (asked, answer) = answer.await;
-            let (mut state, reason) = (
-                this.state(),
-                answer.as_ref().err().and_then(|error| error.reason()),
-            );
+            let mut state = this.state();
+            let reason = answer.as_ref().err().and_then(|error| error.reason());
             let is_current = state.is_of(&session);
             let quota = is_current.then(|| state.booked(asked, &answer)).flatten();
             if is_current && state.holder.answered(request, answer.is_ok(), Session::clock()) {

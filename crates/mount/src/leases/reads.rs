@@ -71,15 +71,8 @@ impl Leases {
     pub(crate) async fn settled(&self, inode: u64) -> Tick {
         let (asked, queued) = {
             let mut state = self.state();
-            (
-                state.cache.tick(),
-                state
-                    .behind
-                    .queued
-                    .get(&inode)
-                    .copied()
-                    .zip(state.session.clone()),
-            )
+            let number = state.behind.queued.get(&inode).copied();
+            (state.cache.tick(), number.zip(state.session.clone()))
         };
         if let Some((number, session)) = queued {
             session.barrier(number).await;
@@ -130,10 +123,8 @@ impl Leases {
             let node = state
                 .node(entry.as_ref()?.number)
                 .filter(|it| it.kind() == Kind::File)?;
-            Some((
-                Address::of_directory(file.tree, directory).of_child(name, node),
-                node.clone(),
-            ))
+            let parent = Address::of_directory(file.tree, directory);
+            Some((parent.of_child(name, node), node.clone()))
         });
         files.collect()
     }
@@ -237,13 +228,11 @@ impl Fs {
             let _ = tokio::spawn(answered).await;
         }
         let has_lease = self.leases.state().is_valid(directory);
-        match has_lease {
-            true => self.stat(address).await,
-            false => {
-                self.fetch_by(self.client(address.tree.moment).lagging(), address)
-                    .await
-            }
+        if has_lease {
+            return self.stat(address).await;
         }
+        let client = self.client(address.tree.moment).lagging();
+        self.fetch_by(client, address).await
     }
 
     /// Fetches an inode's attributes from the servers, even if they are cached.
@@ -253,9 +242,10 @@ impl Fs {
 
     async fn fetch_by(&self, client: Client, address: &Address) -> Result<Node> {
         let asked = self.leases.settled(address.inode).await;
-        let node = match address.is_present() && !address.target.path.is_empty() {
-            true => patiently(|| client.stat_handle(address.handle())).await,
-            false => patiently(|| client.stat_link(address.target.clone())).await,
+        let node = if address.is_present() && !address.target.path.is_empty() {
+            patiently(|| client.stat_handle(address.handle())).await
+        } else {
+            patiently(|| client.stat_link(address.target.clone())).await
         };
         // Check the inode, because older servers return whichever file has this name at the moment.
         let node = Some(node.map_err(gone)?).filter(|node| node.inode == address.inode);
@@ -303,26 +293,17 @@ impl Fs {
                 Some(entry) => return state.node(entry.number).cloned().map(Ok),
             }
         };
-        self.stat_in(
-            Some(parent.inode),
-            &Address::of_directory(parent.tree, subdirectory),
-        )
-        .await
-        .ok()
-        .map(Ok)
+        let address = Address::of_directory(parent.tree, subdirectory);
+        self.stat_in(Some(parent.inode), &address).await.ok().map(Ok)
     }
 
     async fn fetch_child(&self, parent: &Address, name: &str) -> Result<Node> {
-        let (client, asked) = (
-            self.client(parent.tree.moment),
-            self.leases.settled(parent.inode).await,
-        );
+        let client = self.client(parent.tree.moment);
+        let asked = self.leases.settled(parent.inode).await;
         let found = patiently(|| client.stat_link(parent.child(name))).await;
         if parent.is_present() && matches!(found, Ok(_) | Err(Errno::ENOENT)) {
-            self.leases
-                .state()
-                .cache
-                .keep_name(parent.inode, name, found.as_ref().ok(), asked);
+            let cache = &mut self.leases.state().cache;
+            cache.keep_name(parent.inode, name, found.as_ref().ok(), asked);
         }
         found
     }
@@ -347,10 +328,8 @@ impl Fs {
         after: &str,
         limit: usize,
     ) -> Result<(Vec<ReaddirEntry>, String)> {
-        let (client, asked) = (
-            self.client(directory.tree.moment),
-            self.leases.settled(directory.inode).await,
-        );
+        let client = self.client(directory.tree.moment);
+        let asked = self.leases.settled(directory.inode).await;
         patiently(|| async {
             let mut pages = client
                 .pages(directory.target.clone(), "")?
@@ -361,16 +340,12 @@ impl Fs {
                 let nodes = page.as_deref().unwrap_or_default();
                 if directory.is_present() {
                     let is_last = page.is_none() && entries.len() < limit;
-                    self.leases
-                        .state()
-                        .cache
-                        .keep_page(directory.inode, &last, is_last, nodes, asked);
+                    let cache = &mut self.leases.state().cache;
+                    cache.keep_page(directory.inode, &last, is_last, nodes, asked);
                 }
-                entries.extend(
-                    nodes
-                        .iter()
-                        .map(|node| ReaddirEntry::of(directory.tree.number(node.inode), node)),
-                );
+                for node in nodes {
+                    entries.push(ReaddirEntry::of(directory.tree.number(node.inode), node));
+                }
                 last = nodes.last().map_or(last, |node| node.name.clone());
                 if page.is_none() {
                     return Ok::<_, minfs_client::Error>((entries, last));

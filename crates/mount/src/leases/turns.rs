@@ -113,11 +113,9 @@ impl Leases {
 
     /// Records that a program is writing to a file in `directory`.
     pub(crate) fn note_write(&self, directory: u64) {
-        self.state()
-            .locking
-            .0
-            .entry(directory)
-            .and_modify(|it| it.has_written = true);
+        if let Some(locks) = self.state().locking.0.get_mut(&directory) {
+            locks.has_written = true;
+        }
     }
 
     /// Records that another session holds a file lock in `directory`, and ends this mount's turn with the write lease.
@@ -148,16 +146,11 @@ impl Fs {
         leases.obey_if_due();
         let is_contended = leases.state().locking.count(directory, is_exclusive)?;
         if leases.most == Some(Mode::Write) && !leases.writes_in(directory) {
-            match (is_first, is_contended) {
-                (true, _) => drop(
-                    timeout(
-                        LONGEST_WAIT,
-                        leases.wait_for_turn(session, directory, is_contended),
-                    )
-                    .await,
-                ),
-                (false, false) => leases.take(directory, Mode::Write).await,
-                (false, true) => (),
+            if is_first {
+                let turn = leases.wait_for_turn(session, directory, is_contended);
+                let _ = timeout(LONGEST_WAIT, turn).await;
+            } else if !is_contended {
+                leases.take(directory, Mode::Write).await;
             }
         }
         let turn = leases.state().holder.turn(directory, Session::clock())?;

@@ -247,9 +247,10 @@ impl Existing {
             .args(flags.contains(UnmountFlags::DETACH).then_some(lazy));
         let ended = command.arg(&self.directory).output();
         let ended = ended.map_err(|error| io::Error::other(format!("{program}: {error}")))?;
-        match ended.status.success() {
-            true => Ok(()),
-            false => Err(io::Error::other(String::from_utf8_lossy(&ended.stderr).trim())),
+        if ended.status.success() {
+            Ok(())
+        } else {
+            Err(io::Error::other(String::from_utf8_lossy(&ended.stderr).trim()))
         }
     }
 }
