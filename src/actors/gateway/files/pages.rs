@@ -51,10 +51,9 @@ where
                 let many = match size {
                     FEW => None,
                     _ => {
-                        // At the first yield, tonic only hands the previous page to hyper, which polls again at once.
-                        // If that were the scanner's yield, small pages would follow each other without a pause, and
-                        // the thread would neither send them nor serve other requests.
-                        tokio::task::yield_now().await;
+                        // Let the thread send the previous page and read other requests. A yield in this task is not
+                        // enough: it ends at the next poll, and hyper polls again as soon as it has taken a page.
+                        let _ = tokio::spawn(tokio::task::yield_now()).await;
                         scanner
                             .scan_medium(&call, |view| read(view, from.clone(), size))
                             .await?
