@@ -68,10 +68,10 @@ mod tests {
             let subdirectories = if depth < 5 { 4 } else { 0 };
             Ok::<_, ()>((depth, vec![depth + 1; subdirectories]))
         };
-        let seen: Vec<_> = walk(0, 7, visit).collect().await;
+        let seen: Vec<_> = walk(0, 2, visit).collect().await;
         assert_eq!(seen.len(), 1 + 4 + 16 + 64 + 256 + 1024);
         assert_eq!(seen[..8], [0, 1, 2, 3, 4, 5, 5, 5].map(Ok));
-        assert!((7..=8).contains(&most.get()), "{}", most.get());
+        assert!((2..=3).contains(&most.get()), "{}", most.get());
     }
 
     #[tokio::test]
