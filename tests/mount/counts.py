@@ -32,8 +32,11 @@ for _ in range(int(sys.argv[2])):
 """
 
 
-def at_most(count, prepare, a, b, *, total, untimed):
-    """`prepare` gets a new directory in both mounts, and returns work with `count` steps. The limits are entries for each step."""
+def at_most(count, prepare, a, b, *, total, untimed, timed=0.5):
+    """`prepare` gets a new directory in both mounts, and returns work with `count` steps. The limits are entries for each step.
+
+    However slow the machine is, the timer excuses at most `timed` entries.
+    """
     found = {}
     minfs("mkdir", remote(a / "plain"), remote(a / "quota"))
     minfs("quota", remote(a / "quota"), "--bytes", "10G", "--files", 1_000_000)
@@ -44,9 +47,9 @@ def at_most(count, prepare, a, b, *, total, untimed):
         began = time.monotonic()
         work()
         sync(a / name)
-        timed = (time.monotonic() - began) / LINGER
+        excused = min((time.monotonic() - began) / LINGER, timed * count)
         entries = ask("log-index") - before
-        found[name] = {"total": round(entries / count, 3), "untimed": round((entries - timed) / count, 3)}
+        found[name] = {"total": round(entries / count, 3), "untimed": round((entries - excused) / count, 3)}
         assert found[name]["untimed"] <= untimed, found
         if IS_OPTIMIZED:
             assert found[name]["total"] <= total, found
@@ -133,7 +136,7 @@ def sqlite_while_another_mount_has_the_file_open(a, b):
 
         return work
 
-    return at_most(200, prepare, a, b, total=4, untimed=3.5)
+    return at_most(200, prepare, a, b, total=4, untimed=3.5, timed=1.5)
 
 
 @check
@@ -142,7 +145,7 @@ def three_sqlite_writers_in_wal_mode(a, b):
         database(here / "db", "wal")
         return lambda: commit([here / "db"] * 3, 40, "normal")
 
-    return at_most(120, prepare, a, b, total=4, untimed=3.5)
+    return at_most(120, prepare, a, b, total=4, untimed=3.5, timed=1.5)
 
 
 @check
@@ -161,7 +164,8 @@ def a_cold_listing(a, b):
         lines = opener.open(f"http://127.0.0.1:{port}/metrics", timeout=10).read().decode().splitlines()
     requests = sum(int(line.split()[-1]) for line in lines if line.startswith("minfs_mount_operation_seconds_count"))
     # The kernel's cache expires each second. It may then ask again for the 20 files of the current directory.
-    assert 0 < requests <= 1.4 * FILES + 20 * int(seconds), (requests, seconds)
+    # The allowance is bounded, so that one more request for each file always fails.
+    assert 0 < requests <= 1.4 * FILES + 20 * min(int(seconds), 5), (requests, seconds)
     return f"{requests} requests in {seconds:.1f} s"
 
 

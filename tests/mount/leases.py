@@ -180,10 +180,13 @@ def locks_of_one_mount_meet_as_on_a_local_disk(a, b):
     expected = answers(local() / "f")
 
     def same():
-        assert answers(a / "f") == expected
+        assert answers(a / "leased/f") == expected
 
-    until("most of them need no server", lambda: cost("log-index", same) < 100)
-    with opened(b / "f") as other:
+    after_back_off(a)
+    fill(a / "leased")
+    entries = cost("log-index", same)
+    assert entries < 100, f"most locks need no server, but they took {entries} entries"
+    with opened(b / "leased/f") as other:
         until("all are given up", lambda: outcome_of(fcntl.lockf, other, fcntl.LOCK_EX | fcntl.LOCK_NB))
 
 
