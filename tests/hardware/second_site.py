@@ -171,6 +171,21 @@ def postgres_opens_from_each_step():
     assert len(balances) > 6, balances
 
 
+def small_files_cross_2_mbit_once():
+    """Their content comes in the MetaServer's answers, which take longer than a request may be silent."""
+    _, follow = invite(2)
+    start("follower", follow)
+    catch_up()
+    os.mkdir("small")
+    for number in range(1500):
+        Path(f"small/{number}").write_bytes(os.urandom(3000))
+    run("minfs sync small/ minfs:/work")
+    catch_up()
+    run(f"diff -r small {extract(points()[-1])}")
+    print(f"the link has carried {carried()[1]} bytes")
+    assert carried()[1] < 1.5 * 1500 * 3000
+
+
 if __name__ == "__main__":
     TESTS = {"kills_and_cuts": lambda: kills_and_cuts(1000, 200), "kills_and_cuts_at_10_mbit": lambda: kills_and_cuts(10, 200)}
-    main(TESTS | {test.__name__: test for test in [a_change_is_safe_within_15_seconds, postgres_opens_from_each_step]}, 2)
+    main(TESTS | {test.__name__: test for test in [a_change_is_safe_within_15_seconds, small_files_cross_2_mbit_once, postgres_opens_from_each_step]}, 2)

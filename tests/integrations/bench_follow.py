@@ -1,10 +1,9 @@
-"""Measures what `minfs backup follow` costs: the bytes of each kind of change, the source's work, and the follower's memory.
+"""Measures what `minfs backup follow` costs: the source's work, or, among FILES files, the bytes of each kind of change.
 
 Usage: MINFS_BIN_DIR=target/release unshare --net --mount python3 tests/integrations/bench_follow.py [FILES]
 """
 
 import os
-import signal
 import statistics
 import subprocess
 import sys
@@ -18,38 +17,59 @@ from sites import mount, servers
 from test_follow import MIB, Case, Follower, patch
 
 BATCH = 20_000
+ROUNDS = 7
 
 
 def cpu_seconds(process):
     return sum(map(int, Path(f"/proc/{process.pid}/stat").read_text().split()[13:15])) / os.sysconf("SC_CLK_TCK")
 
 
-def cost_at_the_source(site, far, name, work):
-    """Alternates runs beside a running and a suspended follower. The journal runs in both."""
-    runs = {signal.SIGCONT: [], signal.SIGSTOP: []}
-    for number in range(10):
-        order = list(runs)[number % 2]
+def put(site, tree, name):
+    site.minfs("sync", f"{tree}/", f"minfs:/top/{name}")
+
+
+def cost_at_the_source(case, tree):
+    """Compares a followed server with one that nobody follows. The follower has a core of its own, as on another machine."""
+    near_core, far_core = sorted(os.sched_getaffinity(0))[:2]
+    archive = servers.WORK / "tree.tar"
+    subprocess.run(["tar", "-cf", archive, "-C", tree, "."], check=True)
+    os.sched_setaffinity(0, {near_core})
+    followed = case.site("--bucket", "top")
+    alone = case.site("--bucket", "top")
+    tops = {site: mount(case, site) / "top" for site in (followed, alone)}
+    os.sched_setaffinity(0, {far_core})
+    far = Follower(case, followed.options, every="5s")
+    os.sched_setaffinity(0, {near_core})
+    far.catch_up()
+
+    def tar(site, _, name):
+        subprocess.run(["tar", "-xf", archive, f"--one-top-level={name}"], cwd=tops[site], check=True)
+
+    def measure(work, site, name):
+        """The CPU time includes the steps that follow the work."""
+        used = cpu_seconds(site.process)
+        began = time.monotonic()
+        work(site, tree, name)
+        seconds = time.monotonic() - began
         far.catch_up(600)
-        far.process.send_signal(order)
-        began, used = time.monotonic(), cpu_seconds(site.process)
-        work(f"{name}-{number}")
-        runs[order].append((time.monotonic() - began, cpu_seconds(site.process) - used))
-        far.process.send_signal(signal.SIGCONT)
-    beside, alone = ([statistics.median(column) for column in zip(*all_runs, strict=True)] for all_runs in runs.values())
-    print(f"{name}: {beside[0]:.2f} s against {alone[0]:.2f} s; the source's CPU time {beside[1]:.2f} s against {alone[1]:.2f} s")
+        return seconds, cpu_seconds(site.process) - used
+
+    for work in (put, tar):
+        rounds = []
+        for number in range(ROUNDS):
+            order = (followed, alone) if number % 2 else (alone, followed)
+            rounds.append({site: measure(work, site, f"{work.__name__}-{number}") for site in order})
+        for column, what in enumerate(["time", "the source's CPU time"]):
+            ratios = sorted(it[followed][column] / it[alone][column] for it in rounds)
+            base = statistics.median(it[alone][column] for it in rounds)
+            print(f"{work.__name__}, {what}: {statistics.median(ratios):.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f}) times {base:.2f} s")
 
 
-def main(case, files):
+def cost_of_changes(case, tree, files):
     site = case.site("--bucket", "top")
-    tree = servers.local_tree({f"{number // 100}/{number}": os.urandom(100) for number in range(BATCH)})
-    subprocess.run(["tar", "-cf", servers.WORK / "tree.tar", "-C", tree, "."], check=True)
     top = mount(case, site) / "top"
-
-    def put(name):
-        site.minfs("sync", f"{tree}/", f"minfs:/top/{name}")
-
     for number in range(files // BATCH):
-        put(number)
+        put(site, tree, number)
     began = time.monotonic()
     far = Follower(case, site.options, every="5s")
     far.catch_up(1200)
@@ -69,8 +89,6 @@ def main(case, files):
     began = time.monotonic()
     case.site("--restore", far.vault).kill()
     print(f"the far site serves after {time.monotonic() - began:.0f} s")
-    cost_at_the_source(site, far, "puts", put)
-    cost_at_the_source(site, far, "tar", lambda name: subprocess.run(["tar", "-xf", servers.WORK / "tree.tar", f"--one-top-level={name}"], cwd=top, check=True))
     print("the follower's peak memory:", int(Path(f"/proc/{far.process.pid}/status").read_text().split("VmHWM:")[1].split()[0]) >> 10, "MiB")
 
 
@@ -78,6 +96,10 @@ if __name__ == "__main__":
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     owner = Case()
     try:
-        main(owner, int(sys.argv[1]) if sys.argv[1:] else 1_000_000)
+        batch = servers.local_tree({f"{number // 100}/{number}": os.urandom(100) for number in range(BATCH)})
+        if sys.argv[1:]:
+            cost_of_changes(owner, batch, int(sys.argv[1]))
+        else:
+            cost_at_the_source(owner, batch)
     finally:
         owner.doCleanups()

@@ -108,7 +108,8 @@ impl Copier<'_> {
             let request = LocateBlocksRequest {
                 block_ids: wanted.iter().map(|block| block.id).collect(),
                 to_write: false,
-                with_content: round > 0,
+                // The MetaServers still have recent small files, which spares a read from a DataServer for each.
+                with_content: true,
             };
             let located = self.files.client().locate_blocks(request).await?;
             let before = wanted.len();

@@ -3,7 +3,7 @@
 //! The journal is in memory, and runs only while somebody follows. It has each changed key with the hash of the record
 //! that was there. So the state hash proves that a list of changes is complete.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -123,24 +123,25 @@ impl Journal {
 }
 
 impl Excerpt {
-    /// Returns the table and the key of each record that the entries up to `until` have changed, with its earlier hash.
-    pub(super) fn keys(&self, until: u64) -> Vec<((u8, &[u8]), u128)> {
-        let mut keys = Vec::new();
+    /// Returns the keys that the entries up to `until` have changed in each table, in order and with their earlier hashes.
+    pub(super) fn keys(&self, until: u64) -> BTreeMap<u8, Vec<(&[u8], u128)>> {
+        let mut tables = BTreeMap::<_, Vec<_>>::new();
         for (before, page) in &self.pages {
             let mut applied = *before;
             for (table, key, hash) in page.changes() {
                 if table == 0 {
                     applied = hash as u64;
                 } else if (self.since..until).contains(&applied) {
-                    keys.push(((table, key), hash));
+                    tables.entry(table).or_default().push((key, hash));
                 }
             }
         }
-        // The sort is stable, so the first change of each record stays. Within a table, most keys are in order already.
-        keys.sort_by_key(|((table, _), _)| *table);
-        keys.sort_by_key(|(key, _)| *key);
-        keys.dedup_by_key(|(key, _)| *key);
-        keys
+        for keys in tables.values_mut() {
+            // The sort is stable, so the first change of each record stays.
+            keys.sort_by_key(|(key, _)| *key);
+            keys.dedup_by_key(|(key, _)| *key);
+        }
+        tables
     }
 }
 

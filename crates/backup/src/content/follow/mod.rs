@@ -233,17 +233,20 @@ impl BackupLocation {
         }
     }
 
+    async fn newest_followed(&self) -> Result<Option<Manifest>> {
+        Ok(self
+            .manifests()
+            .await?
+            .into_iter()
+            .rfind(|it| it.followed.is_some()))
+    }
+
     /// Returns what the follower of this backup location has last stored about itself, or `None` if it has none.
     ///
     /// # Errors
     /// Fails with [`Error::Place`] if the backup location cannot be read.
     pub async fn follower_status(&self) -> Result<Option<FollowerStatus>> {
-        let Some(base) = self
-            .manifests()
-            .await?
-            .into_iter()
-            .rfind(|it| it.followed.is_some())
-        else {
+        let Some(base) = self.newest_followed().await? else {
             return Ok(None);
         };
         self.status_of(&base).await.map(Some)

@@ -143,13 +143,7 @@ impl<'a> Follower<'a> {
     /// Finds where an earlier run has stopped. Returns `None` if a whole backup is needed.
     async fn load_chain(&self) -> Result<Option<Chain>> {
         self.place.check_mounted(&self.following.mount_record).await?;
-        let Some(base) = self
-            .place
-            .manifests()
-            .await?
-            .into_iter()
-            .rfind(|it| it.followed.is_some())
-        else {
+        let Some(base) = self.place.newest_followed().await? else {
             return Ok(None);
         };
         self.place.check_key(&base)?;

@@ -4,13 +4,15 @@
 //! is complete, and the backup does not depend on LMDB's file format.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
-use heed::{Env, WithoutTls};
+use heed::types::Bytes;
+use heed::{Env, RoRange, RoTxn, WithoutTls};
 use minfs_proto::ids::{BlockId, ServerId};
 use minfs_proto::state_hash::Record;
 use minfs_proto::state_hash::{CONTENTS, REMOVED, StateHash, record_hash};
 
-use super::hashed_txn::HashedTxn;
+use super::hashed_txn::{HashedTxn, Table};
 use super::{COUNTERS, Layout, StateView, decode_counters};
 use crate::domain::state::{Storage, UsedRun};
 use crate::domain::tables::ReadTables;
@@ -73,39 +75,44 @@ impl StateView<'_> {
         let mut changes = Changes::default();
         let mut reached = before.0;
         let mut scratch = Vec::new();
-        let mut contents = std::collections::BTreeSet::new();
-        for ((table, key), old) in excerpt.keys(self.progress()?.applied.unwrap_or_default().index) {
-            let value = tables[&table].get(&self.txn, key)?;
-            let difference = value
-                .map_or(0, |value| record_hash(table, key, value, &mut scratch))
-                .wrapping_sub(old);
-            reached = reached.wrapping_add(difference);
-            if difference == 0 {
+        // The blocks whose inline content may have been added, delivered or removed, and whether only their run has changed.
+        let mut blocks = Vec::new();
+        for (table, keys) in excerpt.keys(self.progress()?.applied.unwrap_or_default().index) {
+            let mut records = Cursor::open(tables[&table], &self.txn)?;
+            for (key, old) in keys {
+                let value = records.get(key)?;
+                let difference = value
+                    .map_or(0, |value| record_hash(table, key, value, &mut scratch))
+                    .wrapping_sub(old);
+                reached = reached.wrapping_add(difference);
+                if difference == 0 {
+                    continue;
+                }
+                if table == CONTENTS || table == RUNS {
+                    blocks.push((key, table == RUNS));
+                }
+                if table != CONTENTS {
+                    changes.hash_change.0 = changes.hash_change.0.wrapping_add(difference);
+                    changes.add(table, key, value);
+                }
+            }
+        }
+        blocks.sort();
+        blocks.dedup_by_key(|(key, _)| *key);
+        let mut contents = Cursor::open(self.layout.contents()?, &self.txn)?;
+        let mut runs = Cursor::open(self.layout.runs, &self.txn)?;
+        for (key, is_only_run) in blocks {
+            let content = contents.get(key)?;
+            if content.is_none() && is_only_run {
                 continue;
             }
-            if table == CONTENTS || table == RUNS && tables[&CONTENTS].get(&self.txn, key)?.is_some() {
-                contents.insert(key);
-            }
-            if table != CONTENTS {
-                changes.hash_change.0 = changes.hash_change.0.wrapping_add(difference);
-                changes.add(table, key, value);
-            }
-        }
-        for key in contents {
-            let is_delivered = self.is_delivered(BlockId(codec::be_u64("content", key)?))?;
-            changes.add(
-                CONTENTS,
-                key,
-                tables[&CONTENTS].get(&self.txn, key)?.filter(|_| !is_delivered),
-            );
+            let run = runs
+                .get(key)?
+                .map(|run| codec::decode_run(key, run))
+                .transpose()?;
+            changes.add(CONTENTS, key, content.filter(|_| !is_delivered(run)));
         }
         Ok((Some(StateHash(reached)) == self.state_hash()?).then_some(changes))
-    }
-
-    fn is_delivered(&self, block: BlockId) -> Result<bool, StorageError> {
-        Ok(self
-            .run(block)?
-            .is_some_and(|used| used.storage() != Storage::Inline))
     }
 
     /// Finds the inline content of small files that has already been delivered to DataServers.
@@ -119,13 +126,59 @@ impl StateView<'_> {
         }
         for item in self.contents_from(BlockId(0))? {
             let (block, content) = item?;
-            if self.is_delivered(block)? {
+            if is_delivered(self.run(block)?) {
                 let hash = record_hash(CONTENTS, &block.0.to_be_bytes(), content, &mut scratch);
                 found.hash = found.hash.wrapping_add(hash);
                 found.checksums.insert(block, crc32c::crc32c(content));
             }
         }
         Ok(found)
+    }
+}
+
+fn is_delivered(run: Option<UsedRun>) -> bool {
+    run.is_some_and(|used| used.storage() != Storage::Inline)
+}
+
+/// Looks up keys in ascending order. New records are mostly neighbours, so it tries the next record before it searches.
+struct Cursor<'v> {
+    table: Table,
+    txn: &'v RoTxn<'v>,
+    /// The first record that is not before the last key that was asked for.
+    record: Option<(&'v [u8], &'v [u8])>,
+    rest: RoRange<'v, Bytes, Bytes>,
+}
+
+impl<'v> Cursor<'v> {
+    fn open(table: Table, txn: &'v RoTxn<'v>) -> Result<Self, StorageError> {
+        let mut rest = table.range(txn, &..)?;
+        let record = rest.next().transpose()?;
+        Ok(Cursor {
+            table,
+            txn,
+            record,
+            rest,
+        })
+    }
+
+    fn is_before(&self, key: &[u8]) -> bool {
+        self.record.is_some_and(|(found, _)| found < key)
+    }
+
+    fn get(&mut self, key: &[u8]) -> Result<Option<&'v [u8]>, StorageError> {
+        if self.is_before(key) {
+            self.record = self.rest.next().transpose()?;
+        }
+        if self.is_before(key) {
+            self.rest = self
+                .table
+                .range(self.txn, &(Bound::Included(key), Bound::Unbounded))?;
+            self.record = self.rest.next().transpose()?;
+        }
+        Ok(self
+            .record
+            .filter(|(found, _)| *found == key)
+            .map(|(_, value)| value))
     }
 }
 
