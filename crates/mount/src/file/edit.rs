@@ -127,7 +127,7 @@ impl OpenFile {
             } else {
                 end - end % block_size
             };
-            let copied = if may_share && at % block_size == 0 && whole > at {
+            let copied = if may_share && at.is_multiple_of(block_size) && whole > at {
                 match self.share(fs, pid, to, &source.file, at..whole).await {
                     // The servers cannot share these blocks. Retry without the last, partial block, and after that fall
                     // back to copying bytes.

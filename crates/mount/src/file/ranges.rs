@@ -103,7 +103,7 @@ impl Dirty {
                     self.0.insert(offset, bytes);
                 }
             }
-            offset = offset + here.len() as u64;
+            offset += here.len() as u64;
             data = rest;
         }
     }
