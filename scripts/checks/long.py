@@ -82,9 +82,9 @@ def all_parts(full: bool) -> dict[str, Part]:
             root=True,
         ),
         "office": Part(
-            "undo after LibreOffice and vim; smbtorture and a large listing through Samba, beside ext4",
-            ignored(cluster, "hardware::office_programs"),
-            tools="fuse network ext4 office",
+            "three colleagues; undo after LibreOffice and vim; smbtorture and a large listing through Samba, beside ext4",
+            ignored(cluster, "hardware::colleagues_with_samba hardware::office_programs"),
+            tools="fuse network ext4 office browser",
             root=True,
         ),
         "second-site": Part(
@@ -181,7 +181,13 @@ def all_parts(full: bool) -> dict[str, Part]:
         "import": Part(
             "leaving a real MinIO: random histories, kills, users and the application; an import from SeaweedFS",
             Step("unshare --net sh -c 'ip link set lo up && python3 tests/integrations/leaving_minio.py'"),
-            tools="s3 network minio seaweedfs", root=True,
+            ignored(cluster, "integrations::imports"),
+            tools="s3 fuse network minio seaweedfs", root=True,
+        ),
+        "limits": Part(
+            "the limits of the manual, at their values and beyond",
+            ignored(cluster, "integrations::limits"),
+            tools="s3 fuse network", root=True,
         ),
         "round-trips": Part(
             "the round trips and bytes of `git status` and of shuffled reads in a distant mount, with the release build",

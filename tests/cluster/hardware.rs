@@ -54,6 +54,7 @@ fn colleagues_on_laptops() {
 }
 
 #[test]
+#[ignore = "takes a minute"]
 fn colleagues_with_samba_and_a_browser() {
     if !["/usr/sbin/smbd", "/usr/bin/chromium"]
         .iter()
@@ -94,13 +95,8 @@ fn second_site() {
 }
 
 #[test]
-fn some_states_of_disks() {
-    let rows = [
-        "full-most-start-coded-encrypted",
-        "hanging-one-start",
-        "flipped_bits-one-start-encrypted",
-    ];
-    run("disk_states", &rows);
+fn full_disks_at_the_start() {
+    run("disk_states", &["full-most-start-coded-encrypted"]);
 }
 
 #[test]

@@ -59,8 +59,14 @@ fn followers() {
 }
 
 #[test]
+#[ignore = "long: takes a minute of CPU time"]
 fn imports() {
-    run(&["test_import", "test_like_minio"]);
+    run(&["test_import"]);
+}
+
+#[test]
+fn like_minio() {
+    run(&["test_like_minio"]);
 }
 
 #[test]
@@ -69,6 +75,7 @@ fn waste() {
 }
 
 #[test]
+#[ignore = "long: takes a minute of CPU time"]
 fn limits() {
     run(&["test_limits"]);
 }
