@@ -150,7 +150,7 @@ rest() {
     step build_tests plain.built --tests
     step build_tests other.built --test '*'
     step check_ignored_tests
-    install_tools network prometheus rsync s3 fuse etcd ext4 lint docs browser samba
+    install_tools network prometheus rsync s3 fuse etcd ext4 lint docs browser
     step cargo test --locked --no-fail-fast --tests -- --ignored ::with_root_ ::with_rsync_
     comm -13 <(test_programs plain.built) <(test_programs other.built) | sed '/^cluster$/d' >"$steps_dir/queue"
     # From here on no step calls cargo, which would wait for the builds of this job.

@@ -273,10 +273,14 @@ fn revision_of<T: ReadTables>(
         && (file.is_patched()
             || file.needs_rewrite()
             || versioning_at(tables, found.directory, &found.name)?.is_none());
-    let (amends, is_same_save) = (write.amends, write.is_same_save);
-    Ok(match is_rewrite {
-        true => Revision::Rewrite,
-        false => Revision::Content { amends, is_same_save },
+    if is_rewrite {
+        return Ok(Revision::Rewrite);
+    }
+    let mut offsets = write.ranges.iter().filter_map(|range| range.offset);
+    Ok(Revision::Content {
+        amends: write.amends,
+        is_same_save: write.is_same_save,
+        only_appends: write.truncate.is_none() && offsets.all(|offset| offset >= file.size),
     })
 }
 

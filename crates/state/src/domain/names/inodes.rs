@@ -13,7 +13,7 @@ use minfs_proto::refusals;
 use crate::domain::access::rights::Demand;
 use crate::domain::blocks::pieces::{add_references, differing, move_references};
 use crate::domain::command::{AttributeChange, Handle, Refusal, Target};
-use crate::domain::formats::WITH_INTERIM_VERSIONS;
+use crate::domain::formats::{WITH_INTERIM_VERSIONS, WITH_UNDO_OF_STEPS};
 use crate::domain::history::change_versions::{store, what_stays};
 use crate::domain::history::inode_names::{
     Name, count_deleted, other_names, present_other_names, quotas_of_deleted,
@@ -175,7 +175,8 @@ fn follow<T: ReadTables>(
 pub(crate) enum Revision {
     /// The content has changed. If `amends` is set and the same session wrote the previous version, the history need
     /// not keep that version. `is_same_save` means that the previous version was not synced, so it may be half written.
-    Content { amends: bool, is_same_save: bool },
+    /// `only_appends` means that all bytes of the previous version stay.
+    Content { amends: bool, is_same_save: bool, only_appends: bool },
     /// Only the attributes have changed.
     Attributes,
     /// The file was defragmented: it has the same bytes in different blocks.
@@ -187,6 +188,7 @@ impl Revision {
     pub(crate) const NEW: Revision = Revision::Content {
         amends: false,
         is_same_save: false,
+        only_appends: false,
     };
 }
 
@@ -360,6 +362,18 @@ fn origin_after(context: ChangeContext<'_>, old: &Entry, revision: Revision) -> 
     }
 }
 
+/// Returns whether `old` is only a part of the save that `revision` continues.
+///
+/// A synced version counts as finished, so that a database which stays open has a version for each minute. But programs
+/// also sync in the middle of a save. Such a save either goes on at the end of the file, or began only seconds ago.
+fn is_unfinished(context: ChangeContext<'_>, old: &Entry, revision: Revision) -> bool {
+    let Revision::Content { is_same_save, only_appends, .. } = revision else {
+        return false;
+    };
+    let has_just_begun = context.stamp.ms() - old.first().ms() < SHORT_LIFE_MS;
+    is_same_save || context.format >= WITH_UNDO_OF_STEPS && (only_appends || has_just_begun)
+}
+
 /// Replaces `old` with `entry` under one name. `old` moves to the history, unless this change only amends it.
 fn revise_name<T: Tables>(
     tables: &mut T,
@@ -395,8 +409,8 @@ fn revise_name<T: Tables>(
     } else {
         let (ended_by, role) = match revision {
             // An intermediate state of a file that is still being written does not count as an S3 object version.
-            Revision::Content { is_same_save, .. }
-                if goes_on && (is_same_save || versioning_at(tables, directory, name)?.is_some()) =>
+            Revision::Content { .. }
+                if goes_on && (is_unfinished(context, &old, revision) || versioning_at(tables, directory, name)?.is_some()) =>
             {
                 (Change::Replaced, Role::NONE)
             }

@@ -4,7 +4,7 @@ use minfs_proto::object_keys::{ATTRIBUTES, LIFECYCLE, RESTORING, VERSION_MOMENTS
 
 use super::*;
 use crate::domain::command::{Purpose, Source, VersionChange, Write, WriteRange};
-use crate::domain::formats::{WITH_LEASES, WITH_SAFE_UNDO};
+use crate::domain::formats::{WITH_LEASES, WITH_SAFE_UNDO, WITH_UNDO_OF_STEPS};
 use crate::domain::history::read_versions::{Versions, View, place_at};
 use crate::domain::state::{BucketLock, Period, RetentionMode, Tenure};
 use crate::domain::tree::buckets::arrival;
@@ -447,6 +447,28 @@ fn a_restore_skips_what_a_mount_was_still_writing() {
     assert_eq!(rig.size_at("/f", half), Ok(0), "it can be read by its last stamp");
     rig.all([restore("/f", "/f")]);
     assert_eq!(rig.entry("/f").size, 4);
+}
+
+#[test]
+fn a_save_that_syncs_before_a_whole_minute_and_goes_on_after_it_is_undone_as_one() {
+    // A slow copy appends, an editor fills in a header, and a database commits again much later.
+    for (pause_ms, offset, restored) in [(30_000, 2, "good"), (2000, 0, "good"), (30_000, 0, "22")] {
+        let mut rig = of_format(WITH_UNDO_OF_STEPS);
+        rig.now += 119_000 - rig.now % 60_000;
+        let session = rig.open_session();
+        rig.all([text("/f", "good")]);
+        let file = rig.handle("/f");
+        rig.step(session, write(&file, None, false, false)).unwrap();
+        rig.step(session, write(&file, Some("22"), true, true)).unwrap();
+        rig.now += pause_ms;
+        let mut rest = write(&file, Some("333"), true, false);
+        if let Op::Client(ClientOp::Write(rest)) = &mut rest {
+            rest.ranges[0].offset = Some(offset);
+        }
+        rig.step(session, rest).unwrap();
+        rig.all([restore("/f", "/f")]);
+        assert_eq!(rig.entry("/f").size, restored.len() as u64, "{pause_ms} ms, at {offset}");
+    }
 }
 
 #[test]
