@@ -5,8 +5,8 @@
 //! - The speed of `put` and `get`, compared with writing the same bytes to the same disk and sending them through a
 //!   socket.
 //! - The memory that a DataServer uses during these transfers.
-//! - The time until all blocks have three replicas again after a DataServer is lost, both with large blocks and with
-//!   many small blocks.
+//! - The time until all blocks have three replicas again after a DataServer is lost. `benches/reports` measures
+//!   the repair of many small blocks.
 //! - How much a client is slowed down while two new DataServers are filled.
 //! - Files (`transfers`) and S3 objects (`objects`) written and read per second, compared with SeaweedFS.
 //! - S3 objects and byte ranges transferred per second, compared with MinIO (`minio`).
@@ -17,8 +17,6 @@
 //! These environment variables size the measurements; the defaults are in parentheses. A size of 0 skips a measurement.
 //!
 //! - `MINFS_BENCH_MIB` (400): the size of the transferred file in MiB.
-//! - `MINFS_BENCH_SMALL` (5,000): the number of small files to repair. Their DataServers are simulated: they send
-//!   heartbeats and store nothing.
 //! - `MINFS_BENCH_BALANCED` (2,048): the MiB of files that are stored when the new DataServers join.
 //! - `MINFS_BENCH_MANY` (3,000): the number of files that are written and read.
 //! - `MINFS_BENCH_OBJECTS` (100,000): the number of objects that are written through S3 and listed.
@@ -37,25 +35,18 @@ mod support;
 mod table;
 mod transfers;
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Stdio;
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use futures::StreamExt;
 use minfs_client::files::{Content, Files, TransferOptions};
-use minfs_proto::dfs::command::Action;
-use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
-use minfs_proto::dfs::{FinalizeWriteRequest, GetBlockLocationsRequest, HeartbeatRequest};
 use support::blocks::{DataServers, checked, content, impatient};
 use support::cluster::{Cluster, Setup};
 use support::minfs::{done, ended, minfs};
 use support::wait::until;
-use tonic::transport::Channel;
 
 /// The benchmark uses the same allocator as the `minfs` command.
 #[global_allocator]
@@ -117,10 +108,6 @@ async fn measure() {
     let (mib, rounds) = (setting("MINFS_BENCH_MIB", 400), setting("MINFS_BENCH_ROUNDS", 5));
     if rounds > 0 {
         large_files(mib, rounds).await;
-    }
-    let small = setting("MINFS_BENCH_SMALL", 5000);
-    if small > 0 {
-        repair_small_files(small).await;
     }
     let balanced = setting("MINFS_BENCH_BALANCED", 2048);
     if balanced > 0 {
@@ -340,99 +327,4 @@ async fn repair(cluster: &mut Cluster, data: &mut DataServers, mib: usize) {
         given_up.elapsed(),
         killed.elapsed()
     );
-}
-
-/// Time between two heartbeats of a simulated DataServer. Real ones send a heartbeat every 5 to 10 s.
-const BEAT: Duration = Duration::from_secs(1);
-
-/// Measures the repair of small files with one block each, on three of four simulated DataServers. Like real ones, they
-/// get orders only in the answers to their heartbeats. They have carried out all orders before the next heartbeat. Then
-/// one of them stops for good.
-async fn repair_small_files(count: usize) {
-    let setup = Setup {
-        nodes: 1,
-        ..impatient()
-    };
-    let mut cluster = Cluster::formed(setup).await;
-    let held: [Arc<Mutex<BTreeSet<u64>>>; 4] = Default::default();
-    let mut beating = Vec::new();
-    for (n, blocks) in held.iter().enumerate() {
-        beating.push(tokio::spawn(beat(cluster.raw(0), n, blocks.clone())));
-    }
-    let client = cluster.any_client().await;
-    until("all are registered", Duration::from_secs(60), async || {
-        (client.cluster_info().await.ok()?.data_server.len() == held.len()).then_some(())
-    })
-    .await;
-    let writes = futures::stream::iter(0..count).for_each_concurrent(64, |n| {
-        let (mut meta, held) = (cluster.raw(0), &held);
-        async move {
-            let path = format!("/{n}");
-            let wanted = GetBlockLocationsRequest {
-                path: path.clone(),
-                size: 4096,
-                ..GetBlockLocationsRequest::default()
-            };
-            let file = meta.get_block_locations(wanted).await.unwrap().into_inner();
-            let block = &file.block_locations[0];
-            for place in &block.locations {
-                let port: usize = place.rsplit(':').next().unwrap().parse().unwrap();
-                held[port - 1].lock().unwrap().insert(block.block_id);
-            }
-            let written = FinalizeWriteRequest {
-                path,
-                inode: file.inode,
-                size: 4096,
-                ..FinalizeWriteRequest::default()
-            };
-            meta.finalize_write(written).await.unwrap();
-        }
-    });
-    writes.await;
-    let healthy = async || {
-        let counts = checked(&client).await?;
-        (counts.healthy == counts.files).then_some(())
-    };
-    until("all files are healthy", Duration::from_secs(600), healthy).await;
-    let lost = held[0].lock().unwrap().len();
-    beating[0].abort();
-    let leader = cluster.leader().await;
-    until("the DataServer is lost", Duration::from_secs(90), async || {
-        cluster.log(leader).contains("permanently down").then_some(())
-    })
-    .await;
-    let given_up = Instant::now();
-    until("all files are healthy again", Duration::from_secs(3600), healthy).await;
-    println!(
-        "  {lost} replicas of {count} small files were copied in {:?}, with a heartbeat every {BEAT:?}",
-        given_up.elapsed()
-    );
-    beating.iter().for_each(|beating| beating.abort());
-}
-
-/// Sends heartbeats with these blocks until the task is aborted, and carries out the orders in the answers.
-async fn beat(mut meta: MetaServerServiceClient<Channel>, n: usize, held: Arc<Mutex<BTreeSet<u64>>>) {
-    loop {
-        let blocks: Vec<u64> = held.lock().unwrap().iter().copied().collect();
-        let report = HeartbeatRequest {
-            data_server_id: format!("ds-{n}"),
-            // No client connects to this address.
-            data_server_addr: format!("127.0.0.1:{}", n + 1),
-            block_count: blocks.len() as u64,
-            free_space: 1 << 40,
-            total_capacity: 1 << 40,
-            block_ids_report: blocks.into(),
-            ..HeartbeatRequest::default()
-        };
-        if let Ok(answer) = meta.heartbeat(report).await {
-            let mut held = held.lock().unwrap();
-            for command in answer.into_inner().commands {
-                match command.action() {
-                    Action::CopyBlock => held.insert(command.block_id),
-                    Action::DeleteBlock => held.remove(&command.block_id),
-                };
-            }
-        }
-        tokio::time::sleep(BEAT).await;
-    }
 }

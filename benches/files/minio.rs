@@ -2,7 +2,7 @@
 //! it; for erasure coding with 4+2, each has six. Also what a bucket policy costs.
 
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use object_store::{ObjectStoreExt, PutPayload};
 use super::support::blocks::content;
 use super::support::cluster::Port;
 use super::support::minfs::done;
-use super::support::process::{processor_time, program};
+use super::support::process::{Running, processor_time, program};
 use super::support::s3_gateway::{KEY, builder, client};
 use super::support::wait::until;
 use super::table::{self, Rounds, turns};
@@ -45,7 +45,7 @@ const START: Duration = Duration::from_secs(60);
 
 /// A server. It ends with this value.
 struct Server {
-    process: Child,
+    process: Running,
     endpoint: String,
     _port: Port,
 }
@@ -77,7 +77,7 @@ impl Server {
         let address = format!("127.0.0.1:{}", port.number);
         command.arg(&address).stdout(Stdio::null()).stderr(Stdio::null());
         Server {
-            process: command.spawn().unwrap(),
+            process: command.spawn().map(Running).unwrap(),
             endpoint: format!("http://{address}"),
             _port: port,
         }
@@ -128,13 +128,6 @@ impl Bucket<'_> {
         let children = Vec::from_iter(lists).join(" ");
         let children = children.split_whitespace().map(|child| child.parse().unwrap());
         children.chain([server]).map(processor_time).sum()
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::fs::{self, File};
 use std::io::Write;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use reqwest::Client;
 use tempfile::TempDir;
 
 use super::support::cluster::Port;
-use super::support::process::processor_time;
+use super::support::process::{Running, processor_time};
 use super::support::wait::until;
 
 /// The servers use a second port, for gRPC.
@@ -24,7 +24,7 @@ pub struct Seaweed {
     /// The URL of the filer.
     filer: String,
     client: Client,
-    processes: Vec<Child>,
+    processes: Vec<Running>,
     ports: Vec<Port>,
     dir: TempDir,
 }
@@ -104,7 +104,8 @@ impl Seaweed {
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
             .stderr(log)
-            .spawn();
+            .spawn()
+            .map(Running);
         self.processes.push(process.unwrap());
         number
     }
@@ -134,14 +135,5 @@ impl Seaweed {
             .iter()
             .map(|process| processor_time(process.id()))
             .sum()
-    }
-}
-
-impl Drop for Seaweed {
-    fn drop(&mut self) {
-        for process in &mut self.processes {
-            let _ = process.kill();
-            let _ = process.wait();
-        }
     }
 }

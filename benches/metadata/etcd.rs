@@ -4,7 +4,7 @@
 //! data of the members are in the directory for temporary files, like the data of MinFS.
 
 use std::fs::File as LogFile;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use etcd_client::{Client, ConnectOptions};
@@ -18,6 +18,7 @@ use crate::etcd_records::EtcdConnection;
 use crate::etcd_wire::Kv;
 use crate::operation::Role;
 use crate::support::cluster::{EVENTUALLY, Port};
+use crate::support::process::Running;
 use crate::system::{Connection, System};
 
 /// Three members.
@@ -30,16 +31,9 @@ pub struct EtcdCluster {
 
 /// A process. Dropping it kills the process.
 struct Member {
-    process: Child,
+    process: Running,
     client: Port,
     _peer: Port,
-}
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
 }
 
 impl EtcdCluster {
@@ -102,7 +96,7 @@ impl EtcdCluster {
     }
 }
 
-fn start_member(dir: &TempDir, n: usize, client: u16, peer: u16, initial: &str) -> std::io::Result<Child> {
+fn start_member(dir: &TempDir, n: usize, client: u16, peer: u16, initial: &str) -> std::io::Result<Running> {
     let log = LogFile::create(dir.path().join(format!("etcd-{n}.log")))?;
     let (client, peer) = (
         format!("http://127.0.0.1:{client}"),
@@ -136,6 +130,7 @@ fn start_member(dir: &TempDir, n: usize, client: u16, peer: u16, initial: &str) 
         .stdout(log.try_clone()?)
         .stderr(log)
         .spawn()
+        .map(Running)
 }
 
 impl Member {

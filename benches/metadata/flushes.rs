@@ -7,7 +7,7 @@
 
 use std::fs::{self, File};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use tempfile::TempDir;
 use crate::closed_loop::Load;
 use crate::operation::{Operation, Role};
 use crate::settings::Kind;
+use crate::support::process::Running;
 use crate::support::wait::until;
 use crate::system::{Connection, System};
 use crate::workload::Stock;
@@ -103,7 +104,7 @@ impl Flushes {
 
 /// A running strace of one process. Dropping it ends strace.
 struct Trace {
-    strace: Child,
+    strace: Running,
     file: PathBuf,
 }
 
@@ -121,6 +122,7 @@ impl Trace {
             .stdin(Stdio::null())
             .stderr(output)
             .spawn()
+            .map(Running)
             .map_err(|error| format!("strace: {error}"))?;
         let mut trace = Trace { strace, file };
         let attached = until("strace is attached", Duration::from_secs(10), async || {
@@ -144,12 +146,5 @@ impl Trace {
         let text = fs::read_to_string(&self.file).map_err(|error| format!("strace's output: {error}"))?;
         let succeeded = |line: &&str| line.contains("sync") && line.trim_end().ends_with("= 0");
         Ok(text.lines().filter(succeeded).count())
-    }
-}
-
-impl Drop for Trace {
-    fn drop(&mut self) {
-        let _ = self.strace.kill();
-        let _ = self.strace.wait();
     }
 }

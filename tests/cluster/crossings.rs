@@ -7,7 +7,7 @@ use std::process::Command;
 
 use crate::standalone;
 use crate::support::mount::MountPoints;
-use crate::support::process::program;
+use crate::support::process::{program, run_ok};
 use crate::support::s3::modules;
 use crate::support::skip::root_or_skip;
 
@@ -21,15 +21,12 @@ fn every_door_agrees_with_the_model() {
         return;
     };
     let arguments = std::env::var("MINFS_CROSSINGS").unwrap_or_default();
-    let output = Command::new("python3")
+    let mut command = Command::new("python3");
+    command
         .arg("tests/crossings/main.py")
         .args(arguments.split_whitespace())
         .env("PYTHONPATH", modules)
         .env("MINFS_BIN_DIR", program("minfs").parent().unwrap())
-        .env("TMPDIR", points.path())
-        .output()
-        .unwrap();
-    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert!(output.status.success(), "{printed}");
-    println!("{printed}");
+        .env("TMPDIR", points.path());
+    println!("{}", run_ok(&mut command));
 }

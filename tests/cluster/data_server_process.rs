@@ -2,12 +2,12 @@
 //! DataServer's key in etcd.
 
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use crate::support::cluster::shared_turn;
 use crate::support::etcd::Etcd;
-use crate::support::process::{Signal, signal};
+use crate::support::process::{Running, Signal, signal};
 use minfs_dataserver::testing::{
     MetaServer, Peer, block_file, declared, metadata, peer, read, some_bytes, unfinished, until, write,
     write_and_wait,
@@ -30,7 +30,7 @@ fn command(dir: &Path, arguments: &[&str]) -> Command {
 
 /// A DataServer process. Dropping it sends SIGKILL.
 struct Process {
-    child: Child,
+    child: Running,
     peer: Peer,
     addr: String,
 }
@@ -40,7 +40,12 @@ impl Process {
     async fn start(meta: &MetaServer, id: &str, dir: &Path, arguments: &[&str]) -> Process {
         meta.state().heartbeats.clear();
         let mut command = command(dir, arguments);
-        let child = command.args(["--id", id]).stderr(Stdio::null()).spawn().unwrap();
+        let child = command
+            .args(["--id", id])
+            .stderr(Stdio::null())
+            .spawn()
+            .map(Running)
+            .unwrap();
         let addr = until(&format!("{id} beats"), async || {
             meta.last_heartbeat(id).map(|beat| beat.data_server_addr)
         })
@@ -60,13 +65,6 @@ impl Process {
         until("it ends", async || self.child.try_wait().unwrap())
             .await
             .code()
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

@@ -4,7 +4,7 @@
 //! The disks are small file systems, which need root. Without root, these tests are skipped; in CI they fail instead.
 
 use std::path::Path;
-use std::process::{self, Child, Stdio};
+use std::process::{self, Stdio};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
@@ -18,6 +18,7 @@ use tonic::{Code, Status};
 
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn, turn};
 use crate::support::load::{Load, list};
+use crate::support::process::Running;
 use crate::support::requests;
 use crate::support::small_disk::SmallDisk;
 use crate::support::wait::until;
@@ -373,16 +374,6 @@ fn a_transaction_or_snapshot_that_fails_for_lack_of_space_changes_nothing() {
     assert_eq!(root.unwrap().unwrap().totals.files, 200 * index);
 }
 
-/// A process that is killed when this value is dropped.
-struct Killed(Child);
-
-impl Drop for Killed {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 #[tokio::test]
 async fn with_limited_address_space_the_state_uses_a_smaller_map() {
     let _turn = shared_turn();
@@ -409,7 +400,7 @@ async fn with_limited_address_space_the_state_uses_a_smaller_map() {
         .stderr(fs::File::create(&log).unwrap())
         .spawn()
         .unwrap();
-    let _killed = Killed(child);
+    let _killed = Running(child);
     let said = |log: &Path| fs::read_to_string(log).unwrap();
     until("it takes a file", EVENTUALLY, async || {
         create(&cluster, 0, "/a").await.ok()

@@ -12,6 +12,7 @@ use minfs_proto::admin::DataServerUpkeep;
 use crate::support::blocks::{DataServers, checked, content, impatient};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::minfs::{done, got, put, refused, succeeds};
+use crate::support::process::run_ok;
 use crate::support::wait::until;
 
 /// With balancing.
@@ -114,13 +115,7 @@ async fn a_drained_server_can_go_while_clients_write_and_the_leader_dies() {
         succeeds(&cluster, &["drain", "--no-wait", "ds-0"]).await;
         // SIGKILL. The cluster is borrowed by the writer.
         let pid = cluster.process(leader).to_string();
-        assert!(
-            std::process::Command::new("kill")
-                .args(["-9", &pid])
-                .status()
-                .unwrap()
-                .success()
-        );
+        run_ok(std::process::Command::new("kill").args(["-9", &pid]));
         let said = succeeds(&cluster, &["drain", "ds-0"]).await;
         assert!(said.contains("ds-0 can go"), "{said}");
         stop.store(true, Ordering::Relaxed);

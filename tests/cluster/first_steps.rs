@@ -3,13 +3,13 @@
 use std::collections::HashMap;
 use std::fs;
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::standalone::{Standalone, turn};
 use crate::support::cluster::{EVENTUALLY, Port};
 use crate::support::minfs::minfs;
-use crate::support::process::program;
+use crate::support::process::{Running, program};
 use crate::support::s3::modules;
 use crate::support::wait::until;
 
@@ -128,17 +128,8 @@ fn a_server_takes_all_from_the_environment_and_its_links_work() {
     }
 }
 
-struct Unit(Child);
-
-impl Drop for Unit {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// Runs a unit as systemd would, with the directory of its host in the place of `/`.
-fn start(host: &Path, name: &str) -> Unit {
+fn start(host: &Path, name: &str) -> Running {
     let (file, instance) = match name.split_once('@') {
         Some((template, instance)) => (
             format!("{template}@.service"),
@@ -168,7 +159,7 @@ fn start(host: &Path, name: &str) -> Unit {
         .env_clear()
         .envs(variables)
         .env("RUST_LOG", "error");
-    Unit(command.stdout(Stdio::null()).spawn().unwrap())
+    Running(command.stdout(Stdio::null()).spawn().unwrap())
 }
 
 #[tokio::test]

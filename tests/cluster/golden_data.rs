@@ -8,7 +8,7 @@ use std::fmt::Write;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
+use crate::support::cluster::{Cluster, EVENTUALLY, Setup, copy_directory, shared_turn};
 use crate::support::data_servers::Fleet;
 use crate::support::requests;
 use crate::support::wait::until;
@@ -36,18 +36,6 @@ fn setup() -> Setup {
 
 fn golden() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
-}
-
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let to = to.join(entry.file_name());
-        match entry.file_type().unwrap().is_dir() {
-            true => copy(&entry.path(), &to),
-            false => drop(fs::copy(entry.path(), to).unwrap()),
-        }
-    }
 }
 
 async fn create(cluster: &Cluster, path: &str, kind: FileType) {
@@ -144,7 +132,7 @@ async fn data_of_another_build_can_be_read_and_changed() {
     for rebooted in [false, true] {
         println!("rebooted: {rebooted}");
         let mut cluster = Cluster::new(setup());
-        copy(&golden().join("data"), cluster.data_dir(0));
+        copy_directory(&golden().join("data"), cluster.data_dir(0));
         if rebooted {
             // Without a clean stop, the node does not trust its state. It rebuilds the state from the snapshot and
             // the log.
@@ -180,7 +168,7 @@ async fn data_of_another_build_can_be_read_and_changed() {
 async fn data_in_an_older_format_stop_the_start_and_stay_as_they_are() {
     let _turn = shared_turn();
     let mut cluster = Cluster::new(setup());
-    copy(&golden().join("data"), cluster.data_dir(0));
+    copy_directory(&golden().join("data"), cluster.data_dir(0));
     let file = cluster.data_dir(0).join("raft/identity");
     let identity = fs::read_to_string(&file).unwrap();
     let older = identity.replace("version=5\n", "version=4\n");
@@ -237,6 +225,6 @@ async fn write_golden_data() {
     let tree = tree(&cluster).await;
     assert!(cluster.terminate(0).await.success());
     fs::remove_dir_all(golden().join("data")).unwrap();
-    copy(cluster.data_dir(0), &golden().join("data"));
+    copy_directory(cluster.data_dir(0), &golden().join("data"));
     fs::write(golden().join("tree.txt"), tree).unwrap();
 }

@@ -16,18 +16,9 @@ fn run(suite: &str, tests: &[&str]) {
     }
     let _turn = shared_turn();
     let mut python = Command::new("python3");
-    python.arg(format!(
-        "{}/tests/hardware/{suite}.py",
-        env!("CARGO_MANIFEST_DIR")
-    ));
-    assert!(
-        python
-            .arg(program("minfs").with_file_name(""))
-            .args(tests)
-            .status()
-            .unwrap()
-            .success()
-    );
+    python.arg(format!("tests/hardware/{suite}.py"));
+    python.arg(program("minfs").with_file_name("")).args(tests);
+    assert!(python.status().unwrap().success());
 }
 
 #[test]

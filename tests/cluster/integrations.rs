@@ -4,7 +4,7 @@ use std::process::Command;
 
 use crate::support::cluster::shared_turn;
 use crate::support::mount::MountPoints;
-use crate::support::process::program;
+use crate::support::process::{program, run_ok};
 use crate::support::s3::modules;
 use crate::support::skip::root_or_skip;
 
@@ -21,7 +21,8 @@ fn run(tests: &[&str]) {
     let (Some(_), Some(modules)) = (MountPoints::new(), modules()) else {
         return;
     };
-    let output = Command::new("unshare")
+    let mut command = Command::new("unshare");
+    command
         .args([
             "--net",
             "--mount",
@@ -35,12 +36,8 @@ fn run(tests: &[&str]) {
         .args(tests)
         .current_dir("tests/integrations")
         .env("PYTHONPATH", modules)
-        .env("MINFS_BIN_DIR", program("minfs").parent().unwrap())
-        .output()
-        .unwrap();
-    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert!(output.status.success(), "{printed}");
-    println!("{printed}");
+        .env("MINFS_BIN_DIR", program("minfs").parent().unwrap());
+    println!("{}", run_ok(&mut command));
 }
 
 #[test]

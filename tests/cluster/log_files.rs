@@ -2,11 +2,12 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use minfs_proto::dfs::FileType;
 
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
+use crate::support::process::Running;
 use crate::support::wait::until;
 
 /// A log level that gives many lines for each request and each heartbeat.
@@ -14,7 +15,7 @@ const LEVEL: &str = "debug,h2=debug";
 
 /// A server and the file that receives its stderr. The server is killed when this value is dropped.
 struct Process {
-    process: Child,
+    process: Running,
     stderr: PathBuf,
 }
 
@@ -32,19 +33,13 @@ impl Process {
             .stdin(Stdio::null())
             .stderr(File::create(&stderr).unwrap())
             .spawn()
+            .map(Running)
             .unwrap();
         Process { process, stderr }
     }
 
     fn stderr(&self) -> String {
         fs::read_to_string(&self.stderr).unwrap()
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 

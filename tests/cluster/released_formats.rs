@@ -19,7 +19,7 @@ use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::http;
 use crate::support::minfs::{done, got, put};
-use crate::support::process::program;
+use crate::support::process::{program, run_ok};
 use crate::support::s3_gateway::{self, Gateway};
 use crate::support::wait::until;
 
@@ -30,14 +30,7 @@ fn archive(name: &str) -> PathBuf {
 fn unpack(name: &str) -> TempDir {
     let dir = TempDir::new().unwrap();
     let mut tar = Command::new("tar");
-    assert!(
-        tar.arg("-xzf")
-            .arg(archive(name))
-            .current_dir(&dir)
-            .status()
-            .unwrap()
-            .success()
-    );
+    run_ok(tar.arg("-xzf").arg(archive(name)).current_dir(&dir));
     dir
 }
 

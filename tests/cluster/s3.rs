@@ -11,6 +11,7 @@ use minfs_security::Role;
 use crate::support::blocks::DataServers;
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::minfs::{done, got, put};
+use crate::support::process::run_ok;
 use crate::support::s3::modules;
 use crate::support::s3_gateway::Gateway;
 use crate::support::wait::until;
@@ -38,7 +39,7 @@ async fn boto3_finds_what_it_expects() {
     let Some(mut command) = python(&gateway, "tests/s3/behaviour.py") else {
         return;
     };
-    succeeds(command.arg(&gateway.endpoint));
+    run_ok(command.arg(&gateway.endpoint));
     gateway.stop();
 }
 
@@ -64,7 +65,7 @@ for body in (b'first', b'written by s3'):
 assert [one['Key'] for one in s3.list_objects_v2(Bucket='bucket')['Contents']] == [
     'from-minfs/', 'from-minfs/file', 'from-s3/file']
 ";
-    succeeds(command.args([program, &gateway.endpoint]));
+    run_ok(command.args([program, &gateway.endpoint]));
     assert_eq!(got(&servers, "/s3/bucket/from-s3/file"), b"written by s3");
     let log = done(&servers, &["log", "/s3/bucket/from-s3/file"]);
     assert!(
@@ -79,7 +80,7 @@ async fn each_operation_of_botocore_is_implemented_or_changes_nothing() {
     let (cluster, _data_servers) = cluster_of(1).await;
     let gateway = Gateway::start(&cluster.servers(), &[]);
     if let Some(mut command) = python(&gateway, "tests/s3/model.py") {
-        succeeds(command.arg(&gateway.endpoint));
+        run_ok(command.arg(&gateway.endpoint));
     }
 }
 
@@ -141,7 +142,7 @@ async fn requests_are_understood_as_http_and_aws_say_or_refused() {
     let left = client.list("/stored").await.unwrap();
     assert_eq!(left.iter().map(|node| &node.name).collect::<Vec<_>>(), ["kept"]);
     if let Some(mut command) = python(&gateway, "tests/s3/protocol.py") {
-        succeeds(command.arg(&gateway.endpoint));
+        run_ok(command.arg(&gateway.endpoint));
     }
 }
 
@@ -204,7 +205,7 @@ async fn a_secured_gateway_serves_the_keys_and_rights_of_users() {
     for (user, key) in [("anna", &key), ("bert", &other_key)] {
         command.env(format!("KEY_OF_{user}"), format!("{}:{}", key.id, key.secret));
     }
-    succeeds(&mut command);
+    run_ok(&mut command);
     gateway.stop();
     let record = std::fs::read_to_string(record).unwrap();
     for why in ["SignatureDoesNotMatch", "only encrypted connections"] {
@@ -235,15 +236,6 @@ async fn clients_that_stop_in_the_middle_do_not_keep_others_out() {
     let (cluster, _data_servers) = cluster_of(1).await;
     let gateway = Gateway::start(&cluster.servers(), &[]);
     if let Some(mut command) = python(&gateway, "tests/s3/slow.py") {
-        succeeds(command.arg(&gateway.endpoint));
+        run_ok(command.arg(&gateway.endpoint));
     }
-}
-
-pub fn succeeds(command: &mut Command) {
-    let output = command.output().unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
-    );
 }

@@ -12,10 +12,11 @@ use minfs_proto::v1::{BucketLock, ConfigureBucket, RetentionMode};
 use minfs_security::Role;
 use tonic::Code;
 
-use crate::s3::{cluster_of, python, succeeds};
+use crate::s3::{cluster_of, python};
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, Setup, shared_turn};
 use crate::support::minfs::{done, got, put};
+use crate::support::process::run_ok;
 use crate::support::s3_gateway::Gateway;
 
 const MINFS: &str = env!("CARGO_BIN_EXE_minfs");
@@ -53,7 +54,7 @@ async fn policies_acls_and_customers_keys_decide_beside_the_grants_of_a_secured_
     }
     command.envs([("MINFS", MINFS), ("MINFS_SERVER", &cluster.servers())]);
     command.env("MINFS_SECURITY_DIR", cluster.security_dir("admin"));
-    succeeds(
+    run_ok(
         command
             .arg(&gateway.endpoint)
             .env("AWS_CA_BUNDLE", dir.join("ca.pem")),
@@ -64,7 +65,7 @@ async fn policies_acls_and_customers_keys_decide_beside_the_grants_of_a_secured_
             .get_envs()
             .filter_map(|(name, value)| Some((name, value?))),
     );
-    succeeds(encryption.arg(&gateway.endpoint));
+    run_ok(encryption.arg(&gateway.endpoint));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,7 +75,7 @@ async fn object_lock_binds_every_door_of_an_open_cluster() {
     let gateway = Gateway::start(&cluster.servers(), &[]);
     if let Some(mut command) = python(&gateway, "tests/s3/locks.py") {
         command.envs([("MINFS", MINFS), ("MINFS_SERVER", &cluster.servers())]);
-        succeeds(command.arg(&gateway.endpoint));
+        run_ok(command.arg(&gateway.endpoint));
     }
 }
 

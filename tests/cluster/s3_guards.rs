@@ -3,9 +3,10 @@
 use minfs_client::{AttributeChange, Client, Error};
 use serde_json::{Value, json};
 
-use crate::s3::{cluster_of, python, succeeds};
+use crate::s3::{cluster_of, python};
 use crate::support::cluster::{EVENTUALLY, shared_turn};
 use crate::support::minfs::{done, put};
+use crate::support::process::run_ok;
 use crate::support::s3_gateway::Gateway;
 use crate::support::wait::until;
 
@@ -95,7 +96,7 @@ async fn no_request_and_no_stored_value_harms_the_gateway() {
     .await;
     client.stat("/then/kept").await.unwrap();
     if let Some(mut command) = python(&gateway, "tests/s3/guards.py") {
-        succeeds(
+        run_ok(
             command
                 .arg(&gateway.endpoint)
                 .env("GATEWAY_PID", gateway.pid().to_string()),

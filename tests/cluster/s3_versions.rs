@@ -6,10 +6,11 @@ use std::time::{Duration, SystemTime};
 
 use minfs_client::Error;
 
-use crate::s3::{python, succeeds};
+use crate::s3::python;
 use crate::support::blocks::DataServers;
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::minfs::{done, put};
+use crate::support::process::run_ok;
 use crate::support::s3_gateway::{Gateway, KEY};
 use crate::support::wait::until;
 
@@ -27,7 +28,7 @@ async fn cluster_without_a_past() -> (Cluster, DataServers) {
 fn steps(gateway: &Gateway, steps: &[&str]) -> bool {
     let command = python(gateway, "tests/s3/versions.py");
     command.is_some_and(|mut command| {
-        succeeds(command.arg(&gateway.endpoint).args(steps));
+        run_ok(command.arg(&gateway.endpoint).args(steps));
         true
     })
 }

@@ -4,13 +4,13 @@ use std::fs;
 use std::io::{BufRead, BufReader, Read};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use crate::standalone::{Standalone, turn};
 use crate::support::blocks::content;
 use crate::support::cluster::{EVENTUALLY, copy_directory};
 use crate::support::minfs::{done, ended, got, minfs, put};
-use crate::support::process::{Signal, program, signal};
+use crate::support::process::{Running, Signal, program, signal};
 use crate::support::small_disk::SmallDisk;
 use crate::support::wait::until;
 
@@ -315,16 +315,6 @@ async fn a_full_disk_serves_reads_and_deletes_and_names_the_snapshots_that_hold_
     let refused = refusal(&mut minfs(&server.server, &put));
     for said in [refused, done(&server.server, &["df"])] {
         assert!(said.contains("holder") && !said.contains("too-"), "{said}");
-    }
-}
-
-/// Kills a server at the end of a test.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 

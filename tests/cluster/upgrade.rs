@@ -19,7 +19,7 @@ use crate::s3_versions::until_the_past_has_expired;
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, turn};
 use crate::support::minfs::done;
-use crate::support::process::program;
+use crate::support::process::{program, run_ok};
 use crate::support::s3_gateway::Gateway;
 use crate::support::wait::until;
 use crate::support::writers::Writers;
@@ -88,28 +88,13 @@ impl Transfers {
 }
 
 fn run(program: &Path, servers: &str, arguments: [&str; 3]) {
-    let output = Command::new(program)
-        .args(["--server", servers])
-        .args(arguments)
-        .output()
-        .unwrap();
-    assert!(
-        output.status.success(),
-        "{} {arguments:?}: {output:?}",
-        program.display()
-    );
+    run_ok(Command::new(program).args(["--server", servers]).args(arguments));
 }
 
 /// What these steps of `tests/s3/versions.py` print.
 fn printed(gateway: &Gateway, steps: &[&str]) -> String {
     let mut command = python(gateway, "tests/s3/versions.py").expect("scripts/setup.sh s3 installs boto3");
-    let output = command.arg(&gateway.endpoint).args(steps).output().unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    String::from_utf8(output.stdout).unwrap()
+    run_ok(command.arg(&gateway.endpoint).args(steps))
 }
 
 #[tokio::test(flavor = "multi_thread")]

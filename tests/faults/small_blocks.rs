@@ -1,5 +1,5 @@
-//! The machine of a DataServer loses power repeatedly, while clients write, replace and delete small blocks. All
-//! acknowledged changes must be there.
+//! The machine of a DataServer loses power repeatedly, while clients write, replace and delete blocks, most of them
+//! small. All acknowledged changes must be there.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -30,7 +30,9 @@ const BLOCKS: u64 = 8;
 type Possible = Arc<Mutex<BTreeMap<u64, Vec<Option<u8>>>>>;
 
 fn data(seed: u8) -> Vec<u8> {
-    some_bytes(usize::from(seed) * 300, seed)
+    // One block in eight is too large for a pack, and gets a file of its own.
+    let least = if seed % 8 == 7 { 256 << 10 } else { 0 };
+    some_bytes(least + usize::from(seed) * 300, seed)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -248,4 +248,4 @@ CHECKS = [
 ]
 
 if __name__ == "__main__":
-    main({check.__name__: check for check in CHECKS}, at_once=1)
+    main({check.__name__: check for check in CHECKS}, at_once=2)

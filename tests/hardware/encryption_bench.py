@@ -8,12 +8,10 @@ import hashlib
 import json
 import os
 import statistics
-import sys
-import tempfile
 import time
 from pathlib import Path
 
-from hosts import KEYS, mount_loop, processes, random_file, run, server, stop
+from hosts import KEYS, benchmark, mount_loop, random_file, run, server
 
 ROUNDS, MIB = 5, 1 << 20
 CURL = f"curl -sSf --aws-sigv4 aws:amz:us-east-1:s3 -u {':'.join(KEYS.values())} -H x-amz-content-sha256:UNSIGNED-PAYLOAD"
@@ -39,6 +37,8 @@ def compare(what: str, amount: int, plain: str, encrypted: str, is_cold: bool = 
 
 
 def measure() -> None:
+    os.mkdir("disk")
+    mount_loop("disk", "12g")
     key = os.urandom(32)
     Path("key").write_bytes(key)
     random_file("large", 256 * MIB)
@@ -69,20 +69,4 @@ def measure() -> None:
     print(f"the server without SSE-C: {before}; with it: {memory()}")
 
 
-def main() -> None:
-    run(f"'{Path(__file__).resolve().parents[2]}/scripts/checks/optimized.sh' '{sys.argv[1]}'")
-    os.environ |= KEYS | {"PATH": f"{os.path.abspath(sys.argv[1])}:{os.environ['PATH']}", "no_proxy": "*"}
-    run("ip link set lo up")
-    with tempfile.TemporaryDirectory() as folder:
-        os.chdir(folder)
-        os.mkdir("disk")
-        mount_loop("disk", "12g")
-        try:
-            measure()
-        finally:
-            for process in processes:
-                stop(process)
-            run("umount disk")
-
-
-main()
+benchmark(measure)

@@ -1,19 +1,17 @@
-"""Measures erasure coding at 4+2 with six directories of one disk, beside replicas and MinIO. All data is in TMPDIR. It needs root.
+"""Measures erasure coding at 4+2 with six directories of one disk, beside replicas. All data is in TMPDIR. It needs root.
 
-    unshare --net --mount python3 -B tests/hardware/erasure_bench.py BIN_DIR [MINIO]
+    unshare --net --mount python3 -B tests/hardware/erasure_bench.py BIN_DIR
 """
 
 import http.client
 import json
 import os
 import statistics
-import sys
-import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
 
-from hosts import KEYS, data_server, fetch, meta_server, mount_loop, processes, random_file, run, start, stop, until
+from hosts import KEYS, benchmark, data_server, fetch, meta_server, random_file, run, start, stop, until
 
 MIB = 1 << 20
 ROUNDS = 5
@@ -112,53 +110,4 @@ def cluster() -> None:
     print(f"p99 of put and get in ms: {latencies(lambda: not is_converted())} while it codes")
 
 
-def beside_minio(minio: str) -> None:
-    """Both share six loop devices, because `minfs server` counts directories on one device as one disk."""
-    for name in DISKS:
-        os.makedirs(f"loop/{name}")
-        mount_loop(f"loop/{name}", "4g")
-    ours = [f"loop/{name}/ours" for name in DISKS]
-    start("ours", f"minfs server {' '.join(ours)} --s3 127.0.0.1:9000 --bucket bench")
-    until("MinFS serves", lambda: "is ready" in Path("ours.log").read_text())
-    run("minfs erasure 4+2 --yes")
-    access, secret = KEYS.values()
-    settings = f"MINIO_ROOT_USER={access} MINIO_ROOT_PASSWORD={secret} MINIO_STORAGE_CLASS_STANDARD=EC:2 MINIO_CI_CD=1"
-    quiet = "MINIO_UPDATE=off MINIO_BROWSER=off MINIO_CALLHOME_ENABLE=off"
-    start("minio", f"env {settings} {quiet} {minio} server --address 127.0.0.1:9200 {os.getcwd()}/loop/d{{1...6}}/minio")
-    until("MinIO serves", lambda: run(f"curl -s {SIGNED} -X PUT -w %{{http_code}} http://127.0.0.1:9200/bench", code=None) == "200")
-    random_file("32", 32 * MIB)
-    sizes = [(1, 128, 8), (32, 4, 2)]
-
-    def compare(what: str, option: str) -> None:
-        for mib, count, clients in sizes:
-            curl = f"curl -sSf -Z --parallel-immediate --parallel-max {clients} {SIGNED} {option.format(mib)}"
-            times = [[seconds(f"{curl} http://127.0.0.1:{port}/bench/{mib}-{turn}-[1-{count}]") for port in (9000, 9200)] for turn in range(ROUNDS)]
-            minfs, peer = (mib * count / statistics.median(column) for column in zip(*times, strict=True))
-            print(f"{what} {mib} MiB, {clients} clients: {minfs:.0f} MiB/s, MinIO {peer:.0f}, ratio {minfs / peer:.2f}")
-
-    compare("put", "-T {}")
-    until("all is coded", is_converted, 600)
-    compare("get", "-o /dev/null")
-
-
-def main() -> None:
-    run(f"'{Path(__file__).resolve().parents[2]}/scripts/checks/optimized.sh' '{sys.argv[1]}'")
-    os.environ |= KEYS | {"PATH": f"{os.path.abspath(sys.argv[1])}:{os.environ['PATH']}", "no_proxy": "*"}
-    peers = [os.path.abspath(path) for path in sys.argv[2:]]
-    run("ip link set lo up")
-    with tempfile.TemporaryDirectory() as folder:
-        os.chdir(folder)
-        try:
-            cluster()
-            for minio in peers:
-                while processes:
-                    stop(processes.pop())
-                beside_minio(minio)
-        finally:
-            for process in processes:
-                stop(process)
-            for place in Path().glob("loop/*/"):
-                run(f"umount {place}")
-
-
-main()
+benchmark(cluster)

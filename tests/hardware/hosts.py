@@ -218,6 +218,22 @@ def run_alone(test):
             run(f"umount --lazy {folder}")
 
 
+def benchmark(measure):
+    """Calls `measure` in a new directory below TMPDIR, with the optimized programs that the first argument names."""
+    run([Path(__file__).resolve().parents[2] / "scripts/checks/optimized.sh", sys.argv[1]])
+    os.environ |= KEYS | {"PATH": f"{os.path.abspath(sys.argv[1])}:{os.environ['PATH']}", "no_proxy": "*"}
+    run("ip link set lo up")
+    with tempfile.TemporaryDirectory() as folder:
+        os.chdir(folder)
+        try:
+            measure()
+        finally:
+            for process in processes:
+                stop(process)
+            for place in filter(os.path.ismount, os.listdir()):
+                run(f"umount {place}")
+
+
 def main(tests, at_once):
     """Runs the tests, which are functions by their names, each in a process of its own."""
     programs, names = os.path.abspath(sys.argv[1]), sys.argv[2:] or list(tests)

@@ -380,5 +380,6 @@ class Cluster(unittest.TestCase):
 
         self.assertIn("secured cluster", error())
         self.assertIn("https://", error(issuer="http://id.example"))
+        self.assertIn("more than 1 MiB", error(rules=[{"claims": {"groups": f"{n:0200}"}, "user": "staff"} for n in range(5500)]))
         self.assertIn("no claims", error(rules=[{"claims": {}, "user": "admin"}]))
         self.assertIn("either a user or grants", error(rules=[{"claims": {"a": "b"}}]))

@@ -30,13 +30,13 @@ def queued_changes_wait_for_space_and_the_programs_behind_them_do_not(a, b):
         closed.append(name)
     refused(ENOSPC, (a / "d/refused").mkdir)
     assert set(closed) <= set(os.listdir(a / "d")) and os.statvfs(a).f_blocks > 0
-    was_stored = works(sync, a / "d/0")
+    # The queued changes may have fitted or not. Either way the call returns, and no closed file is lost.
+    works(sync, a / "d/0")
     # The reader recalls the write lease, and waits for longer than a mount may take to give one back.
     run("sh", "-c", '"$0" --timeout 35s ls "$1" || true', PROGRAM, remote(a / "d"))
     (disk / "filler").unlink()
     until("there is space again", lambda: works((a / "d/later").touch) and works(sync, a / "d"))
     assert [(b / "d" / name).read_text() for name in closed] == closed
-    return f"{len(closed)} files were closed; they had {'not ' * was_stored}to wait"
 
 
 main()

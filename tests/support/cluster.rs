@@ -807,14 +807,8 @@ impl Cluster {
 
 /// Copies a directory recursively.
 pub fn copy_directory(from: &Path, to: &Path) {
-    assert!(
-        Command::new("cp")
-            .arg("-a")
-            .args([from, to])
-            .status()
-            .unwrap()
-            .success()
-    );
+    std::fs::create_dir_all(to).unwrap();
+    super::process::run_ok(Command::new("cp").arg("-aT").args([from, to]));
 }
 
 impl Drop for Cluster {

@@ -1,12 +1,47 @@
 //! Locates the programs that tests start, sends signals to their processes, and measures their CPU time.
 
 use std::fs;
+use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
 
 pub use rustix::process::Signal;
 use rustix::process::{Pid, WaitId, WaitIdOptions, kill_process, waitid};
+
+/// A process that is killed when this value is dropped, so that a failing test leaves nothing running.
+pub struct Running(pub Child);
+
+impl Deref for Running {
+    type Target = Child;
+
+    fn deref(&self) -> &Child {
+        &self.0
+    }
+}
+
+impl DerefMut for Running {
+    fn deref_mut(&mut self) -> &mut Child {
+        &mut self.0
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Runs a command that must succeed, and returns its standard output.
+#[track_caller]
+pub fn run_ok(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    let [out, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    assert!(output.status.success(), "{command:?}: {out}{errors}");
+    eprint!("{errors}");
+    out.into_owned()
+}
 
 /// Returns the path of the program `name`: in the directory `MINFS_BIN_DIR` if that variable is set, and otherwise in
 /// this build.

@@ -1,18 +1,19 @@
 //! Runs moto, a third-party S3 server, for one test. `scripts/setup.sh s3` installs moto.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::cluster::{EVENTUALLY, Port};
+use super::process::Running;
 use super::skip::skip;
 use super::wait::until;
 
 /// A running server with one bucket. It is killed when the test ends, also when the test fails.
 pub struct S3 {
-    process: Child,
+    process: Running,
     port: Port,
 }
 
@@ -46,6 +47,7 @@ impl S3 {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
+            .map(Running)
             .unwrap();
         let server = S3 { process, port };
         until("S3 makes a bucket", EVENTUALLY, async || {
@@ -83,11 +85,5 @@ impl S3 {
     pub fn kill(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
-    }
-}
-
-impl Drop for S3 {
-    fn drop(&mut self) {
-        self.kill();
     }
 }

@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use object_store::ClientOptions;
@@ -10,7 +10,7 @@ use object_store::aws::{AmazonS3, AmazonS3Builder};
 
 use super::cluster::Port;
 use super::minfs::minfs;
-use super::process::Signal;
+use super::process::{Running, Signal};
 
 /// The access key and its secret.
 pub const KEY: [&str; 2] = ["anna", "a-secret-of-anna"];
@@ -44,7 +44,7 @@ pub fn builder(endpoint: &str, bucket: &str) -> AmazonS3Builder {
 
 /// A running gateway. It is killed when the test ends, also when the test fails.
 pub struct Gateway {
-    process: Child,
+    process: Running,
     /// The gateway's URL, in the form `http://127.0.0.1:PORT`.
     pub endpoint: String,
     monitoring: Option<Port>,
@@ -78,7 +78,7 @@ impl Gateway {
 
     /// Runs a command that ends with the arguments of `minfs s3`, and waits until the gateway listens.
     pub fn spawn(mut command: Command) -> Gateway {
-        let mut process = command.stderr(Stdio::inherit()).spawn().unwrap();
+        let mut process = command.stderr(Stdio::inherit()).spawn().map(Running).unwrap();
         let mut line = String::new();
         BufReader::new(process.stdout.take().unwrap())
             .read_line(&mut line)
@@ -134,11 +134,5 @@ impl Gateway {
     pub fn stop(mut self) {
         super::process::signal(&self.process, Signal::TERM);
         assert!(self.process.wait().unwrap().success());
-    }
-}
-
-impl Drop for Gateway {
-    fn drop(&mut self) {
-        self.kill();
     }
 }

@@ -2,13 +2,14 @@
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use super::minfs::minfs;
+use super::process::Running;
 use super::s3::modules;
 
 pub struct Standalone {
-    pub process: Child,
+    pub process: Running,
     /// Where S3 is.
     pub endpoint: String,
     /// Where the MetaServer is.
@@ -33,7 +34,7 @@ impl Standalone {
 
     /// Runs such a command, and waits until it says that it is ready.
     pub fn ready(command: &mut Command) -> Standalone {
-        let mut process = command.spawn().unwrap();
+        let mut process = command.spawn().map(Running).unwrap();
         let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
         let mut value_of = |name: &str| {
             let line = lines
@@ -65,12 +66,5 @@ impl Standalone {
             .env("AWS_SECRET_ACCESS_KEY", "a-secret-of-anna")
             .env("AWS_DEFAULT_REGION", "us-east-1");
         assert!(command.status().unwrap().success());
-    }
-}
-
-impl Drop for Standalone {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }

@@ -197,14 +197,7 @@ fn copies_and_epochs_of_a_cluster_share_a_place_and_never_mix_their_blocks() {
     let common = Operator::of(&server.server).put("/common", 1, [100_000, 3_000_000]);
     let (first, _) = Operator::of(&server.server).back_up(place);
     drop(server);
-    assert!(
-        Command::new("cp")
-            .arg("-a")
-            .args([&original, &copy])
-            .status()
-            .unwrap()
-            .success()
-    );
+    crate::support::cluster::copy_directory(&original, &copy);
     // The original and its copy give the same numbers to blocks of the same sizes.
     let sites: [(_, &[&str]); 3] = [
         (&original, &[]),

@@ -9,6 +9,7 @@ use super::{NO_CLUSTER, Operator, bundles, size_of, text};
 use crate::support::blocks::{DataServers, impatient};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::http::metric;
+use crate::support::process::run_ok;
 use crate::support::s3::S3;
 use crate::support::small_disk::SmallDisk;
 use crate::support::wait::until;
@@ -176,15 +177,12 @@ fn a_backup_of_the_first_format_opens() {
         TempDir::new().unwrap(),
         Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/formats/backup-1.tar.gz"),
     );
-    assert!(
+    run_ok(
         std::process::Command::new("tar")
             .arg("-xzf")
             .arg(golden)
             .arg("-C")
-            .arg(dir.path())
-            .status()
-            .unwrap()
-            .success()
+            .arg(dir.path()),
     );
     let nobody = Operator::of(NO_CLUSTER).with("MINFS_BACKUP_KEY_FILE", &dir.path().join("key"));
     for place in ["plain", "encrypted"].map(|name| dir.path().join(name)) {

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use object_store::aws::AmazonS3;
@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use super::site::Row;
 use crate::support::cluster::EVENTUALLY;
 use crate::support::mount::MountPoints;
+use crate::support::process::Running;
 use crate::support::s3_gateway::{self, Gateway, KEY};
 use crate::support::wait::until;
 
@@ -65,7 +66,7 @@ pub struct Doors {
     program: PathBuf,
     servers: String,
     gateway: Gateway,
-    mount: Child,
+    mount: Running,
     mount_point: MountPoints,
     local: TempDir,
 }
@@ -95,7 +96,12 @@ impl Doors {
         let doors = Doors {
             program: program.to_owned(),
             servers: servers.to_owned(),
-            mount: mount.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap(),
+            mount: mount
+                .stdout(Stdio::null())
+                .stderr(Stdio::null())
+                .spawn()
+                .map(Running)
+                .unwrap(),
             gateway: Gateway::spawn(gateway),
             mount_point,
             local: TempDir::new().unwrap(),
@@ -231,11 +237,4 @@ fn write_file(path: &Path, bytes: &[u8], is_patched: bool) -> std::io::Result<()
 
 fn text(error: impl ToString) -> String {
     error.to_string()
-}
-
-impl Drop for Doors {
-    fn drop(&mut self) {
-        let _ = self.mount.kill();
-        let _ = self.mount.wait();
-    }
 }

@@ -40,7 +40,8 @@ pub(super) struct KernelView {
     pub ceiling: u64,
     /// Whether the kernel has filled pages since the last write that bypassed the page cache.
     has_read: bool,
-    /// Changes whenever the file shrinks. That cancels a growth or a measurement that began earlier.
+    /// Counts how often the file has shrunk or begun to shrink. A growth or a measurement remembers this number when it
+    /// begins, and is void if the number has changed when it ends.
     pub epoch: u64,
     /// The number of tasks and threads that are lowering the kernel's size.
     pub shrinking: u32,
@@ -124,7 +125,7 @@ impl KernelView {
         all.filter(|resize| resize.end > self.size).collect()
     }
 
-    /// Records the kernel's size, measured after the [`Self::raisers`] of `epoch` had run.
+    /// Records the measured size of the kernel. `epoch` is the value from before the wait for the [`Self::raisers`].
     pub fn measured(&mut self, size: u64, epoch: u64) {
         if epoch == self.epoch {
             self.ceiling = size.max(self.size);

@@ -143,7 +143,7 @@ impl File {
                     continue;
                 }
             }
-            // A revalidation of an earlier epoch may have set a size that is still too large, and now waits for a page.
+            // If the file has shrunk again, the running revalidation may wait for a page beyond the new end.
             if revalidation
                 .as_ref()
                 .is_none_or(|(began, task)| *began != epoch || task.is_finished())

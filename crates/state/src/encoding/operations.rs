@@ -415,7 +415,8 @@ pub fn key_from_proto(key: String) -> Result<String, DecodeError> {
 }
 
 fn create_to_proto(target: &Target, kind: &NewKind, attributes: &AttributeChange) -> P {
-    let (target, attributes) = (target_to_proto(target), attributes_to_proto(attributes));
+    let target = target_to_proto(target);
+    let attributes = attributes_to_proto(attributes);
     let (kind, link_to) = match kind {
         NewKind::File => (v1::Kind::File, String::new()),
         NewKind::Directory => (v1::Kind::Directory, String::new()),

@@ -74,7 +74,8 @@ impl Files {
         mut staged: Staged,
     ) -> Work<'a, v1::Written> {
         Box::pin(async move {
-            let (mut compactions, mut tried) = (0, Tried::default());
+            let mut compactions = 0;
+            let mut tried = Tried::default();
             loop {
                 let refusal = match send(session, patch.write.clone(), &staged, patch.time).await {
                     Err(TransferError::Meta(refusal)) => refusal,

@@ -176,7 +176,11 @@ pub(crate) enum Revision {
     /// The content has changed. If `amends` is set and the same session wrote the previous version, the history need
     /// not keep that version. `is_same_save` means that the previous version was not synced, so it may be half written.
     /// `only_appends` means that all bytes of the previous version stay.
-    Content { amends: bool, is_same_save: bool, only_appends: bool },
+    Content {
+        amends: bool,
+        is_same_save: bool,
+        only_appends: bool,
+    },
     /// Only the attributes have changed.
     Attributes,
     /// The file was defragmented: it has the same bytes in different blocks.
@@ -367,7 +371,12 @@ fn origin_after(context: ChangeContext<'_>, old: &Entry, revision: Revision) -> 
 /// A synced version counts as finished, so that a database which stays open has a version for each minute. But programs
 /// also sync in the middle of a save. Such a save either goes on at the end of the file, or began only seconds ago.
 fn is_unfinished(context: ChangeContext<'_>, old: &Entry, revision: Revision) -> bool {
-    let Revision::Content { is_same_save, only_appends, .. } = revision else {
+    let Revision::Content {
+        is_same_save,
+        only_appends,
+        ..
+    } = revision
+    else {
         return false;
     };
     let has_just_begun = context.stamp.ms() - old.first().ms() < SHORT_LIFE_MS;
@@ -410,7 +419,9 @@ fn revise_name<T: Tables>(
         let (ended_by, role) = match revision {
             // An intermediate state of a file that is still being written does not count as an S3 object version.
             Revision::Content { .. }
-                if goes_on && (is_unfinished(context, &old, revision) || versioning_at(tables, directory, name)?.is_some()) =>
+                if goes_on
+                    && (is_unfinished(context, &old, revision)
+                        || versioning_at(tables, directory, name)?.is_some()) =>
             {
                 (Change::Replaced, Role::NONE)
             }

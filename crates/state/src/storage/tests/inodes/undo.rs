@@ -467,7 +467,11 @@ fn a_save_that_syncs_before_a_whole_minute_and_goes_on_after_it_is_undone_as_one
         }
         rig.step(session, rest).unwrap();
         rig.all([restore("/f", "/f")]);
-        assert_eq!(rig.entry("/f").size, restored.len() as u64, "{pause_ms} ms, at {offset}");
+        assert_eq!(
+            rig.entry("/f").size,
+            restored.len() as u64,
+            "{pause_ms} ms, at {offset}"
+        );
     }
 }
 
