@@ -126,7 +126,7 @@ def all_parts(full: bool) -> dict[str, Part]:
             tools="fuse",
         ),
         "mount-counts": Part(
-            "the Raft log entries that everyday work in a mount costs, with the stricter limits of the release build",
+            "the Raft log entries that everyday work in a mount costs, with the stricter limits of the release build; it needs an idle machine",
             ignored(cluster, "mount::work_in_turns"),
             tools="fuse",
         ),

@@ -1,6 +1,7 @@
 """What applications and Compose files that were written for MinIO rely on."""
 
 import json
+import re
 import subprocess
 import unittest
 
@@ -72,6 +73,14 @@ class LikeMinio(unittest.TestCase):
             self.assertTrue(status == 200 and b"k=v" not in body, body)
         self.assertIn(b"minfs user", send_signed("PUT", f"{self.url}/minio/admin/v3/add-user")[2])
         self.assertEqual({send("GET", f"{self.url}/minio/health/{name}")[0] for name in ("live", "ready", "cluster")}, {200})
+
+    def test_versions_and_delete_markers_are_listed_in_one_order(self):
+        bucket, url = self.bucket()
+        self.s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+        steps = [self.s3.put_object, self.s3.delete_object, self.s3.put_object, self.s3.delete_object]
+        made = [step(Bucket=bucket, Key=key)["VersionId"] for key in ("k2", "k1") for step in steps]
+        for query in ("prefix=k&versions=", "metadata=true&prefix=k&versions="):
+            self.assertEqual(re.findall("<VersionId>(.*?)<", send_signed("GET", f"{url}?{query}")[2].decode()), made[::-1])
 
     def test_a_folder_with_a_public_file_is_public_in_part(self):
         s3 = self.site.s3

@@ -143,6 +143,19 @@ class Restores(unittest.TestCase):
         moved, opened = (site.json("restore", "--dry-run", "--at", "then", path) for path in ("/moved", "/opened"))
         self.assertEqual((moved["without_versions"], moved["with_grants"], opened["with_other_access"]), (["/moved"], 1, ["/opened"]))
 
+    def test_the_commands_say_when_a_full_disk_takes_the_history(self):
+        site = self.start()
+        site.put("/f", "good")
+        self.assertNotIn(b"min_free", site.attempt("restore", "/f").stderr)
+        site.put("/f", "bad")
+        site.kill()
+        with open(site.data / "config.yaml", "a") as config:
+            config.write("history: { min_free: 1 }\nscheduler: { gc_interval: 1s }\n")
+        site.start()
+        servers.until("the history has expired", lambda: len(site.json("log", "/f")["versions"]) == 1)
+        self.assertIn(b"min_free", site.attempt("restore", "/f").stderr)
+        self.assertIn(b"min_free", site.attempt("cluster").stdout)
+
     def test_the_audit_log_shows_a_preview_as_refused(self):
         site = self.start()
         site.kill()

@@ -1,7 +1,7 @@
 //! `minfs restore`: restores a deleted entry, or an earlier state of a path, from the history.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Args;
 use minfs_client::tree::{Action, Mode, Plan, Step, Summary, is_folder, undo};
@@ -54,6 +54,15 @@ pub(crate) struct Restore {
     pub(crate) path: String,
 }
 
+async fn has_expired_early(client: &Client) -> bool {
+    let Ok(history) = client.snapshots().await else {
+        return false;
+    };
+    let horizon_ms = Moment::of_change(history.horizon).unix_ms().unsigned_abs();
+    let kept = (UNIX_EPOCH + Duration::from_millis(horizon_ms)).elapsed().unwrap_or_default();
+    kept < Duration::from_millis(history.keep_ms.unwrap_or(0) / 2)
+}
+
 /// Adds the likely next step to the `error` of an undo at `path`.
 async fn with_advice(client: &Client, path: &str, mut error: Error) -> Error {
     if let Error::NotFound(why) | Error::Denied(why) = &mut error {
@@ -65,6 +74,9 @@ async fn with_advice(client: &Client, path: &str, mut error: Error) -> Error {
             _ if Path::new(path).exists() => ". This is a path on your machine: give the path in MinFS, as `minfs ls /` shows it",
             _ => "",
         });
+        if why.starts_with("nothing was deleted") && has_expired_early(client).await {
+            why.push_str(". The history is shorter than `history.keep`, which happens when the disks are nearly full (`history.min_free`)");
+        }
     }
     error
 }

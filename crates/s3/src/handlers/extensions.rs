@@ -1,4 +1,4 @@
-//! The elements that MinIO adds to S3's responses, and that s3s cannot write.
+//! Adds XML to responses where s3s cannot write it, such as the elements that MinIO adds.
 
 use http::Uri;
 use quick_xml::escape::escape;

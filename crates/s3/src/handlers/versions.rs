@@ -2,10 +2,11 @@
 
 use minfs_client::proto::object_keys::version_id;
 use s3s::dto::*;
-use s3s::{S3Request, S3Response, S3Result, s3_error};
+use s3s::xml::Serializer;
+use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
 
 use crate::handlers::authorizer::Authorizer;
-use crate::handlers::extensions::{ListedMetadata, response_with};
+use crate::handlers::extensions::{ListedMetadata, MoreElements, response_with};
 use crate::handlers::fields::{Encoding, key_of_marker, last_modified, owner, time_of_marker};
 use crate::handlers::list::page_of;
 use crate::policy::actions::Action;
@@ -64,7 +65,11 @@ pub(crate) async fn list_object_versions(
         encoding_type: input.encoding_type,
         ..ListObjectVersionsOutput::default()
     };
-    let (mut objects, mut markers, mut prefixes) = (Vec::new(), Vec::new(), Vec::new());
+    // s3s would write all delete markers before all versions. But clients such as `mc` rely on S3's order, in which the
+    // entries of a key stand together, newest first.
+    let mut entries = Vec::new();
+    let mut xml = Serializer::new(&mut entries);
+    let mut prefixes = Vec::new();
     for version in page {
         if let Some((metadata, node)) = metadata.as_mut().zip(version.node.as_ref()) {
             metadata.add(&version.key, Some(&version.id), &Attributes::of(node));
@@ -75,8 +80,9 @@ pub(crate) async fn list_object_versions(
             prefixes.push(CommonPrefix { prefix: Some(key) });
             continue;
         }
-        match version.node.map(|node| (Attributes::of(&node), node)) {
-            Some((attributes, node)) => objects.push(ObjectVersion {
+        let written = if let Some(node) = version.node {
+            let attributes = Attributes::of(&node);
+            let object = ObjectVersion {
                 e_tag: Some(ETag::Strong(etag_of(&node, &attributes))),
                 is_latest: Some(version.is_latest),
                 key: Some(key.clone()),
@@ -90,21 +96,28 @@ pub(crate) async fn list_object_versions(
                 )),
                 version_id: Some(id),
                 ..ObjectVersion::default()
-            }),
-            None => markers.push(DeleteMarkerEntry {
+            };
+            xml.content("Version", &object)
+        } else {
+            let marker = DeleteMarkerEntry {
                 is_latest: Some(version.is_latest),
                 key: Some(key.clone()),
                 last_modified: Some(marked_at),
                 owner: Some(owner(&owners.of_bucket())),
                 version_id: Some(id),
-            }),
-        }
+            };
+            xml.content("DeleteMarker", &marker)
+        };
+        written.map_err(S3Error::internal_error)?;
     }
-    output.versions = Some(objects);
-    output.delete_markers = Some(markers);
     output.common_prefixes = Some(prefixes);
-    Ok(response_with(
-        output,
-        metadata.map(|metadata| metadata.elements("</Version>")),
-    ))
+    let mut entries = String::from_utf8_lossy(&entries).into_owned();
+    if let Some(metadata) = metadata {
+        entries = metadata.elements("</Version>").added_to(&entries);
+    }
+    let entries = MoreElements {
+        before: "</ListVersionsResult>",
+        texts: vec![entries],
+    };
+    Ok(response_with(output, Some(entries)))
 }

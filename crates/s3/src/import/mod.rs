@@ -32,6 +32,7 @@ mod version;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use minfs_client::files::{Files, TransferOptions};
@@ -203,7 +204,18 @@ why: "the source does not list this bucket any more, but MinFS still serves it: 
             memo: "",
             id: "",
         };
-        let is_raised = match probe(record.bytes()).await {
+        // A new server raises its format only after it has begun to serve.
+        let deadline = Instant::now() + Duration::from_secs(10);
+        let mut answer = probe(record.bytes()).await;
+        while answer
+            .as_ref()
+            .is_err_and(|error| error.reason() == Some(Reason::FormatNotRaised))
+            && Instant::now() < deadline
+        {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            answer = probe(record.bytes()).await;
+        }
+        let is_raised = match answer {
             Err(error @ (Error::Unavailable(_) | Error::OutcomeUnknown(_))) => return Err(error),
             Err(error @ Error::Denied(_)) if error.reason() != Some(Reason::PermissionDenied) => {
                 return Err(error);

@@ -111,6 +111,12 @@ impl Cluster {
             out.line(printable(&follower.to_string()));
         }
         notices.for_each(|notice| out.line(notice));
+        if tolerance.is_some()
+            && let Ok(space) = client.erasure_coding().await
+            && space.free_bytes < space.reserved_bytes
+        {
+            out.line("The disks are nearly full, so the history expires early, and undo may fail. Free some space, or lower `history.min_free`.");
+        }
         if let Some(error) = error {
             out.remark(printable(&error.to_string()));
         }
