@@ -264,7 +264,7 @@ async fn it_starts_without_etcd_and_metaservers() {
         .unwrap();
     let addr = format!("localhost:{port}");
     let a = Process {
-        child,
+        child: Running(child),
         peer: peer(&addr),
         addr,
     };

@@ -166,7 +166,10 @@ async fn a_metaserver_starts_in_a_read_only_working_directory() {
         .stderr(File::create(&stderr).unwrap())
         .spawn()
         .unwrap();
-    let mut server = Process { process, stderr };
+    let mut server = Process {
+        process: Running(process),
+        stderr,
+    };
     until("it leads", EVENTUALLY, async || {
         let said = server.stderr();
         assert!(server.process.try_wait().unwrap().is_none(), "it ended: {said}");

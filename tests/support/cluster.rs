@@ -807,8 +807,8 @@ impl Cluster {
 
 /// Copies a directory recursively.
 pub fn copy_directory(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).unwrap();
-    super::process::run_ok(Command::new("cp").arg("-aT").args([from, to]));
+    fs::create_dir_all(to).unwrap();
+    process::run_ok(Command::new("cp").arg("-aT").args([from, to]));
 }
 
 impl Drop for Cluster {

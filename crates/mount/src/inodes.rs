@@ -11,7 +11,7 @@ use std::ffi::OsStr;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use fuser::{FileAttr, FileType};
+use fuser::{FileAttr, FileType, Generation};
 use minfs_client::proto::ids::ID_LIMIT;
 use minfs_client::proto::v1::Handle;
 use minfs_client::{Kind, Moment, Node, Target};
@@ -147,6 +147,8 @@ pub(crate) struct Inodes {
     /// For each inode, the number of expected `FORGET` messages that match no counted lookup. See
     /// [`Self::expect_forget`].
     uncounted: HashMap<u64, u64>,
+    /// The generations that are not 0. See [`Self::delete`].
+    generations: HashMap<u64, u64>,
     clock: u64,
     /// The number of inodes with cached content that [`Self::surplus`] has last left in the table.
     with_pages: usize,
@@ -212,6 +214,7 @@ impl Inodes {
         if let Some(inode) = self.get(number) {
             inode.lookups = inode.lookups.saturating_sub(lookups);
             if inode.lookups == 0 {
+                self.generations.remove(&number);
                 self.drop_entry(number);
             }
         }
@@ -239,6 +242,22 @@ impl Inodes {
         let number = self.by_place.remove(place)?;
         self.get(number)?.was_removed = true;
         Some(number)
+    }
+
+    /// Records that the entry at `place` was deleted or replaced.
+    ///
+    /// The kernel refuses all lookups in a directory that it has deleted, but a restore brings the directory back with
+    /// the same number. A new generation makes the kernel discard its dead inode.
+    pub(crate) fn delete(&mut self, place: &ChildName) {
+        if let Some(number) = self.unlink(place)
+            && self.by_number[&number].attr.kind == FileType::Directory
+        {
+            *self.generations.entry(number).or_default() += 1;
+        }
+    }
+
+    pub(crate) fn generation(&self, number: u64) -> Generation {
+        Generation(self.generations.get(&number).copied().unwrap_or(0))
     }
 
     /// Gives a new name to an inode whose old name was removed. Returns the inode's new address.
@@ -292,7 +311,10 @@ impl Inodes {
             // The kernel keeps an inode that is in use. Mark it as recent, so that the next call picks other inodes.
             inode.used = self.clock;
             surplus.push((number, inode.clone()));
-            if inode.attr.kind == FileType::Directory && number < ID_LIMIT {
+            if inode.attr.kind == FileType::Directory
+                && number < ID_LIMIT
+                && !self.generations.contains_key(&number)
+            {
                 self.drop_entry(number);
             }
         }

@@ -299,7 +299,7 @@ impl Fs {
         self.change(pid, delete, expected, now(), Effect::Remove(name))
             .await?;
         self.left_their_leases([removed, None]);
-        self.inodes().unlink(&place);
+        self.inodes().delete(&place);
         Ok(())
     }
 
@@ -370,6 +370,9 @@ impl Fs {
         }
         self.left_their_leases([moving, replaced]);
         let moved = self.inodes().unlink(&from);
+        if replace != Replace::Exchange {
+            self.inodes().delete(&to);
+        }
         let exchanged = self.inodes().unlink(&to).filter(|_| replace == Replace::Exchange);
         for (number, place, target) in [(moved, to, destination), (exchanged, from, source)] {
             number.inspect(|number| self.carry_loss(*number, place.parent));

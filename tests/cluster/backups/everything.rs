@@ -3,7 +3,6 @@
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
-use std::process::Command;
 
 use minfs_client::{Client, Options, Source};
 use tempfile::TempDir;

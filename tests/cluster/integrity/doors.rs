@@ -66,7 +66,7 @@ pub struct Doors {
     program: PathBuf,
     servers: String,
     gateway: Gateway,
-    mount: Running,
+    _mount: Running,
     mount_point: MountPoints,
     local: TempDir,
 }
@@ -96,7 +96,7 @@ impl Doors {
         let doors = Doors {
             program: program.to_owned(),
             servers: servers.to_owned(),
-            mount: mount
+            _mount: mount
                 .stdout(Stdio::null())
                 .stderr(Stdio::null())
                 .spawn()

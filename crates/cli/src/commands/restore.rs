@@ -59,7 +59,9 @@ async fn has_expired_early(client: &Client) -> bool {
         return false;
     };
     let horizon_ms = Moment::of_change(history.horizon).unix_ms().unsigned_abs();
-    let kept = (UNIX_EPOCH + Duration::from_millis(horizon_ms)).elapsed().unwrap_or_default();
+    let kept = (UNIX_EPOCH + Duration::from_millis(horizon_ms))
+        .elapsed()
+        .unwrap_or_default();
     kept < Duration::from_millis(history.keep_ms.unwrap_or(0) / 2)
 }
 

@@ -102,6 +102,8 @@ struct State {
     /// The newest commit of `pending`, until it has finished.
     last_commit: Option<Done>,
     saves: Saves,
+    /// Whether a commit has succeeded since [`File::check_has_name`] last asked for the file's names.
+    has_new_commit: bool,
     /// Whether the file was opened with `O_RDWR`, in which case a memory mapping may have dirtied its pages.
     may_be_mapped: bool,
     /// The session that pinned the file to keep it alive after deletion.
@@ -363,6 +365,7 @@ impl Fs {
             pending: Pending::new(),
             last_commit: None,
             saves: Saves::default(),
+            has_new_commit: false,
             may_be_mapped: false,
             pinned: None,
             has_locked: None,
@@ -455,7 +458,8 @@ impl Fs {
         let lost = self
             .losses()
             .since(open.file.number, open.told_fsync.load(Ordering::Relaxed));
-        open.fail_with(lost)
+        open.fail_with(lost)?;
+        open.file.check_has_name(self).await
     }
 
     /// Cleans up after the last descriptor and the last memory mapping of `open` have been closed.

@@ -4,16 +4,37 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use fuser::Errno;
 use futures::FutureExt;
 use futures::future::join_all;
 
-use super::OpenFile;
+use super::{File, OpenFile};
 use crate::errno::Result;
 use crate::fs::Fs;
 use crate::losses::Uid;
+
+impl File {
+    /// In a personal mount, fails with `ESTALE` if another client has deleted or replaced the file, as NFS does.
+    /// Otherwise a person would believe that her document is saved, although it vanishes when she closes it.
+    pub(super) async fn check_has_name(&self, fs: &Fs) -> Result<()> {
+        let was_removed_here = fs
+            .inodes()
+            .get(self.number)
+            .is_some_and(|inode| inode.was_removed);
+        if !fs.owners.is_personal() || was_removed_here || self.state().is_unnamed {
+            return Ok(());
+        }
+        if std::mem::take(&mut self.state().has_new_commit) {
+            self.refresh(fs, Duration::ZERO).await?;
+        }
+        if self.state().node.links == Some(0) {
+            return Err(Errno::ESTALE);
+        }
+        Ok(())
+    }
+}
 
 impl OpenFile {
     /// Returns the error `lost` of lost writes, if there is one. If that error is `EIO`, as after the end of the
@@ -45,6 +66,9 @@ impl OpenFile {
         self.fail_with(own)?;
         if any {
             return Err(Errno::EIO);
+        }
+        if self.has_written() {
+            self.file.check_has_name(fs).await?;
         }
         drained
     }

@@ -126,6 +126,7 @@ impl State {
             }
         }
         self.as_of = is_only_change.then_some(sent);
+        self.has_new_commit = true;
         self.node.version = written.version;
         self.node.size = written.size;
         set_patched(&mut self.node, patch);

@@ -14,7 +14,7 @@ use crate::file::has;
 use crate::inodes::ChildName;
 use crate::requests::Requests;
 
-/// The inode generation is always 0, because inode numbers are never reused.
+/// The generation of every file, because inode numbers are never reused. Only a restored directory can have another one.
 pub(super) const GENERATION: Generation = Generation(0);
 
 pub(super) fn done(reply: ReplyEmpty, (): ()) {
@@ -55,6 +55,7 @@ impl Requests {
         let (fs, pid, place) = (self.fs.clone(), req.pid(), place.clone());
         move |reply, found| {
             let found = found.into();
+            let generation = found.map_or(GENERATION, |attr| fs.inodes().generation(attr.ino.0));
             fs.answer(
                 pid,
                 Some(place),
@@ -62,7 +63,7 @@ impl Requests {
                 |of_name, of_attr| match found {
                     None if of_name.is_zero() => reply.error(Errno::ENOENT),
                     None => reply.entry(&of_name, &attr_of(0, &Node::default()), GENERATION),
-                    Some(attr) => reply.entry_with_ttls(&of_attr, &of_name, &fs.shown(attr), GENERATION),
+                    Some(attr) => reply.entry_with_ttls(&of_attr, &of_name, &fs.shown(attr), generation),
                 },
             );
         }

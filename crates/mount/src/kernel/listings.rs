@@ -8,7 +8,6 @@ use std::time::Duration;
 use fuser::{FileAttr, INodeNo, ReplyDirectory, ReplyDirectoryPlus};
 use minfs_client::Node;
 
-use super::answers::GENERATION;
 use crate::attributes::attr_of;
 use crate::fs::Fs;
 use crate::inodes::ChildName;
@@ -72,11 +71,16 @@ impl Fs {
             if let Some(None) = found {
                 self.inodes().expect_forget(entry.number);
             }
-            entries.push((entry, next, found.flatten()));
+            entries.push((
+                entry,
+                next,
+                found.flatten(),
+                self.inodes().generation(entry.number),
+            ));
             room = left;
         }
         let mut answering = self.answering(thread);
-        for (entry, next, found) in entries {
+        for (entry, next, found, generation) in entries {
             let (attr, (of_name, of_attr)) = match found {
                 Some((place, attr)) => (
                     self.shown(attr),
@@ -84,7 +88,7 @@ impl Fs {
                 ),
                 None => (without_attributes(entry), (Duration::ZERO, Duration::ZERO)),
             };
-            reply.add_with_ttls(attr.ino, next, &entry.name, &of_attr, &of_name, &attr, GENERATION);
+            reply.add_with_ttls(attr.ino, next, &entry.name, &of_attr, &of_name, &attr, generation);
         }
         reply.ok();
     }

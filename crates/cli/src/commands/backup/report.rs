@@ -191,5 +191,9 @@ fn print_table(out: &mut Output, backups: Vec<Listed>) {
         .collect();
     out.table(&lines);
     // Print this note to stderr, because scripts parse the table on stdout.
-    out.remark(NO_CONTENT);
+    out.remark(if lines.len() > 1 {
+        NO_CONTENT
+    } else {
+        "no backup here is complete yet"
+    });
 }
