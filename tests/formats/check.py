@@ -14,7 +14,7 @@ from common import (
     empty_state_home, key_file, laptop, network, refusal, serve_s3, sign_in, sign_on, sign_on_with_console, webhooks,
 )
 from disks import plug
-from hosts import NEAR, disk, main, run, stop, until, works
+from hosts import NEAR, disk, main, run, stop, tests_in, until, works
 from receiver import Receiver
 
 
@@ -71,7 +71,7 @@ def serve_disks(disks, more=""):
     return process
 
 
-def disks_are_known_by_their_labels():
+def test_disks_are_known_by_their_labels():
     recorded = unpack("15-disks", DISKS)
     # Each disk is at another path than in the release, and in another place on the command line.
     serve_disks(DISKS[::-1])
@@ -83,7 +83,7 @@ def disks_are_known_by_their_labels():
     write("/coded/new")
 
 
-def coded_files_are_read_without_any_one_disk():
+def test_coded_files_are_read_without_any_one_disk():
     # Each disk has one shard of each block. So each block is decoded from its parity in two of the three rounds.
     for missing in DISKS:
         os.mkdir(f"without-{missing}")
@@ -96,7 +96,7 @@ def coded_files_are_read_without_any_one_disk():
         os.chdir("..")
 
 
-def sse_c_objects_open_only_with_their_key():
+def test_sse_c_objects_open_only_with_their_key():
     unpack("15-disks", DISKS)
     serve_disks(DISKS)
     until("the ciphertext can be read", lambda: works("minfs get /vault/put got"))
@@ -113,7 +113,7 @@ def sse_c_objects_open_only_with_their_key():
     assert {it["Key"]: it["Size"] for it in s3.list_objects_v2(Bucket="vault")["Contents"]} == {"parts": 300, "put": 66_000}
 
 
-def a_person_signs_in_as_the_same_user():
+def test_a_person_signs_in_as_the_same_user():
     users = unpack("15-disks", DISKS)["commands"]["user list"]
     [anna] = [it for it in users["users"] if it["name"] == "corp.anna"]
     assert sorted((it["path"], it["right"]) for it in anna["grants"]) == [("/coded", "read"), ("/shared", "write")]
@@ -131,7 +131,7 @@ def a_person_signs_in_as_the_same_user():
     assert_has(answer("user list"), users, "after the sign-in")
 
 
-def events_go_on_from_the_cursor():
+def test_events_go_on_from_the_cursor():
     recorded, receiver = unpack("15-disks", DISKS), Receiver()
     serve_disks(DISKS, webhooks(receiver))
     s3 = client()
@@ -144,7 +144,7 @@ def events_go_on_from_the_cursor():
     assert set(receiver.events("events")) == expected | {("ObjectCreated:Put", "in-new.jpg", 0)}, receiver.events("events")
 
 
-def an_encrypted_directory_opens_only_with_its_key():
+def test_an_encrypted_directory_opens_only_with_its_key():
     recorded = unpack("15-encrypted")
     plug("d")
     assert "give --encryption-key-file" in run("minfs server d/minfs", 1)
@@ -163,7 +163,7 @@ def unpack_network():
     return recorded
 
 
-def the_witness_decides_which_disk_is_current():
+def test_the_witness_decides_which_disk_is_current():
     recorded = unpack_network()
     # A server that cannot read the witness says "may be outdated", and refuses the first disk, too.
     assert "/d2 is outdated" in run("minfs server d2", 1)
@@ -175,7 +175,7 @@ def the_witness_decides_which_disk_is_current():
     compare(recorded)
 
 
-def an_old_invitation_connects_to_the_same_authority():
+def test_an_old_invitation_connects_to_the_same_authority():
     unpack_network()
     # The server must derive the certificate again.
     os.remove("d1/security/ca.pem")
@@ -204,7 +204,7 @@ def readable(key):
     return found
 
 
-def people_keep_their_memberships_and_keys():
+def test_people_keep_their_memberships_and_keys():
     recorded, (provider, option) = unpack_network(), sign_on_with_console()
     keys, old = recorded["keys"], {"iat": FIRST_TOKEN}
     serve_disks(["d1"], option)
@@ -224,7 +224,7 @@ def people_keep_their_memberships_and_keys():
     until("her keys have lost their rights", lambda: not readable(keys["password"]) and not readable(keys["mfa"]))
 
 
-def a_person_of_a_shared_user_is_deleted_by_her_subject():
+def test_a_person_of_a_shared_user_is_deleted_by_her_subject():
     recorded, (provider, option) = unpack_network(), sign_on_with_console()
     serve_disks(["d1"], option)
     sign_in(provider, ANNA)
@@ -234,18 +234,5 @@ def a_person_of_a_shared_user_is_deleted_by_her_subject():
     assert not readable(recorded["keys"]["bert"])
 
 
-CHECKS = [
-    a_person_of_a_shared_user_is_deleted_by_her_subject,
-    disks_are_known_by_their_labels,
-    coded_files_are_read_without_any_one_disk,
-    sse_c_objects_open_only_with_their_key,
-    a_person_signs_in_as_the_same_user,
-    events_go_on_from_the_cursor,
-    an_encrypted_directory_opens_only_with_its_key,
-    the_witness_decides_which_disk_is_current,
-    an_old_invitation_connects_to_the_same_authority,
-    people_keep_their_memberships_and_keys,
-]
-
 if __name__ == "__main__":
-    main({check.__name__: check for check in CHECKS}, at_once=2)
+    main(tests_in(globals()), at_once=2)

@@ -30,7 +30,7 @@ from hosts import (
     slow_dns,
     start,
     stop,
-    until,
+    tests_in, until,
     works,
 )
 
@@ -56,7 +56,7 @@ def has_failed():
     return metric("localhost:12090", "minfs_backup_failed") == 1
 
 
-def readers_take_their_host_then_their_zone_then_the_fastest():
+def test_readers_take_their_host_then_their_zone_then_the_fastest():
     there = link(100)
     meta_server(NEAR, replication=3)
     data_server(1, FAR, "--zone b", there)
@@ -88,7 +88,7 @@ def readers_take_their_host_then_their_zone_then_the_fastest():
     assert time.monotonic() - began < 15, "it has waited for the replica that hangs"
 
 
-def a_disk_without_inodes_is_full():
+def test_a_disk_without_inodes_is_full():
     disk("small", "size=300m,nr_inodes=500")
     os.mkdir("mnt")
     process = server("small/data", "--mount mnt")
@@ -115,7 +115,7 @@ def a_disk_without_inodes_is_full():
     until("it takes writes again", lambda: works("minfs put large /large"))
 
 
-def a_renewal_keeps_the_hosts_and_an_expired_certificate_is_not_ready():
+def test_a_renewal_keeps_the_hosts_and_an_expired_certificate_is_not_ready():
     run("minfs security init --dir ca")
     issue = "minfs security issue --dir ca metaserver m"
     run(f"{issue} --host localhost,127.0.0.1,::1,*.example.com")
@@ -132,7 +132,7 @@ def a_renewal_keeps_the_hosts_and_an_expired_certificate_is_not_ready():
     until("it is ready again", lambda: fetch("localhost:12090", "/ready")[0] == 200)
 
 
-def a_wrong_clock_deletes_no_backup_and_does_not_decide_the_newest():
+def test_a_wrong_clock_deletes_no_backup_and_does_not_decide_the_newest():
     os.mkdir("place")
     process = server("data")
     for number in range(3):
@@ -152,7 +152,7 @@ def a_wrong_clock_deletes_no_backup_and_does_not_decide_the_newest():
     assert f"A newer backup exists: {made[-1]}" in run(f"minfs backup extract place/{made[3]} /0 got")
 
 
-def a_place_that_is_not_mounted_raises_the_alert_also_after_a_restart():
+def test_a_place_that_is_not_mounted_raises_the_alert_also_after_a_restart():
     disk("place", "size=50m")
     stop(server("data"))
     schedule("data", "every: 2s")
@@ -169,7 +169,7 @@ def a_place_that_is_not_mounted_raises_the_alert_also_after_a_restart():
     until("the other disk has a backup", lambda: backups() and not has_failed())
 
 
-def a_manual_backup_refuses_a_disk_that_is_not_mounted():
+def test_a_manual_backup_refuses_a_disk_that_is_not_mounted():
     disk("place", "size=50m")
     server("data")
     run("minfs backup create place")
@@ -180,7 +180,7 @@ def a_manual_backup_refuses_a_disk_that_is_not_mounted():
     run("minfs backup create place")
 
 
-def a_clock_that_was_ahead_hides_no_later_change():
+def test_a_clock_that_was_ahead_hides_no_later_change():
     for seconds in (0, YEAR):
         process = server("data", before=clock(seconds))
         put(f"/at{seconds}")
@@ -204,7 +204,7 @@ def a_clock_that_was_ahead_hides_no_later_change():
     assert f"{datetime.now(UTC) + timedelta(seconds=YEAR):%Y-%m}" not in run("minfs log /file")
 
 
-def a_rehearsal_in_the_same_place_raises_the_alert_and_displaces_nothing():
+def test_a_rehearsal_in_the_same_place_raises_the_alert_and_displaces_nothing():
     os.mkdir("place")
     stop(server("real"))
     schedule("real", "every: 5m")
@@ -220,7 +220,7 @@ def a_rehearsal_in_the_same_place_raises_the_alert_and_displaces_nothing():
     until("the newest backup is the original's", lambda: works("minfs backup extract place /new got"))
 
 
-def a_copy_of_the_server_in_the_same_place_raises_the_alert_and_ends_no_backups():
+def test_a_copy_of_the_server_in_the_same_place_raises_the_alert_and_ends_no_backups():
     os.mkdir("place")
     stop(server("real"))
     schedule("real", "every: 3s")
@@ -235,7 +235,7 @@ def a_copy_of_the_server_in_the_same_place_raises_the_alert_and_ends_no_backups(
     until("the original has a backup", lambda: any(works(f"minfs backup extract place/{name} /new got") for name in backups()))
 
 
-def root_strangers_and_kills_do_not_stop_the_next_backup():
+def test_root_strangers_and_kills_do_not_stop_the_next_backup():
     for name in ["data", "place"]:
         os.mkdir(name)
         os.chown(name, 4711, 4711)
@@ -273,7 +273,7 @@ def root_strangers_and_kills_do_not_stop_the_next_backup():
     assert {path.stat().st_uid for path in Path("home").glob("backup-*")} == {0}
 
 
-def the_restore_of_the_manual_works_on_a_new_site():
+def test_the_restore_of_the_manual_works_on_a_new_site():
     os.mkdir("place")
     os.mkdir("mnt")
     old = server("old", "--mount mnt --bucket photos")
@@ -347,7 +347,7 @@ def the_restore_of_the_manual_works_on_a_new_site():
     assert time.monotonic() - began < 10
 
 
-def a_cluster_forms_serves_and_fails_over_while_dns_is_slow():
+def test_a_cluster_forms_serves_and_fails_over_while_dns_is_slow():
     # Each lookup takes this long while the first name server of resolv.conf is down.
     slow_dns(5)
     peers = ", ".join(f'{{id: m{n}, raft_addr: "m{n}.test:1009{n}", grpc_addr: "m{n}.test:909{n}"}}' for n in range(3))
@@ -372,7 +372,7 @@ def a_cluster_forms_serves_and_fails_over_while_dns_is_slow():
     assert Path("got").read_bytes() == Path("file").read_bytes()
 
 
-def a_node_is_added_while_dns_is_slow():
+def test_a_node_is_added_while_dns_is_slow():
     slow_dns(3)
     meta_server("m.test", 1)
     peer = '{id: new, raft_addr: "new.test:10091", grpc_addr: "new.test:9091"}'
@@ -383,7 +383,7 @@ def a_node_is_added_while_dns_is_slow():
     assert "new.test:9091" in run("minfs node list")
 
 
-def the_cluster_is_shown_while_the_first_address_hangs():
+def test_the_cluster_is_shown_while_the_first_address_hangs():
     meta_server("127.0.0.1", 1)
     data_server(1, "127.0.0.1")
     with socket.create_server(("127.0.0.1", 9099)):
@@ -391,7 +391,7 @@ def the_cluster_is_shown_while_the_first_address_hangs():
     assert len(said["data_servers"]) == 1
 
 
-def a_deep_check_is_not_healthy_if_it_cannot_read_a_replica():
+def test_a_deep_check_is_not_healthy_if_it_cannot_read_a_replica():
     meta_server("127.0.0.1", 2, scheduler="fsck_interval: 5m")
     servers = [data_server(number, "127.0.0.1") for number in (1, 2)]
     random_file("file", 2 << 20)
@@ -409,29 +409,10 @@ def a_deep_check_is_not_healthy_if_it_cannot_read_a_replica():
     assert (said["healthy"], said["deep"]["unreachable"]) == (False, ["127.0.0.1:8002"])
 
 
-def the_printed_commands_name_the_ca_if_s3_listens_on_loopback():
+def test_the_printed_commands_name_the_ca_if_s3_listens_on_loopback():
     server("site", "--network localhost")
     until("the commands name the CA", lambda: re.search("AWS_CA_BUNDLE=.*--ca-cert", Path("site.log").read_text(), re.S))
 
 
-TESTS = [
-    a_cluster_forms_serves_and_fails_over_while_dns_is_slow,
-    a_node_is_added_while_dns_is_slow,
-    the_cluster_is_shown_while_the_first_address_hangs,
-    a_deep_check_is_not_healthy_if_it_cannot_read_a_replica,
-    the_printed_commands_name_the_ca_if_s3_listens_on_loopback,
-    the_restore_of_the_manual_works_on_a_new_site,
-    readers_take_their_host_then_their_zone_then_the_fastest,
-    a_disk_without_inodes_is_full,
-    a_renewal_keeps_the_hosts_and_an_expired_certificate_is_not_ready,
-    a_wrong_clock_deletes_no_backup_and_does_not_decide_the_newest,
-    a_place_that_is_not_mounted_raises_the_alert_also_after_a_restart,
-    a_manual_backup_refuses_a_disk_that_is_not_mounted,
-    a_clock_that_was_ahead_hides_no_later_change,
-    a_rehearsal_in_the_same_place_raises_the_alert_and_displaces_nothing,
-    a_copy_of_the_server_in_the_same_place_raises_the_alert_and_ends_no_backups,
-    root_strangers_and_kills_do_not_stop_the_next_backup,
-]
-
 if __name__ == "__main__":
-    main({test.__name__: test for test in TESTS}, at_once=4)
+    main(tests_in(globals()), at_once=4)

@@ -8,7 +8,7 @@ import subprocess
 import time
 from pathlib import Path
 
-from hosts import KEYS, main, mount_loop, run, stop, until, works
+from hosts import KEYS, main, mount_loop, run, stop, tests_in, until, works
 from people import NAS, PASSWORD, Laptop, add_user, console, guide, office, open_in_word, serve, set_up_samba, smb, smb_works, smbclient
 
 OFFER = "/projects/offers/offer.txt"
@@ -18,7 +18,7 @@ def stored(path):
     return run(f"minfs cat {path}")
 
 
-def three_people_edit_undo_and_lose_a_laptop():
+def test_three_people_edit_undo_and_lose_a_laptop():
     with office():
         anna = Laptop("anna")
         for name in ("carl", "dora", "emil"):
@@ -84,7 +84,7 @@ def three_people_edit_undo_and_lose_a_laptop():
         anna("cat projects/offers/offer.txt", 1)
 
 
-def every_file_is_hers_and_other_accounts_stay_out():
+def test_every_file_is_hers_and_other_accounts_stay_out():
     with office():
         anna, bert = Laptop("anna"), Laptop("bert")
         commit = "git -c user.name=a -c user.email=a@example.com commit -qam text"
@@ -121,7 +121,7 @@ def undo_works_after(anna, saves):
             assert expected in anna(f"cat projects/{name}"), (save, anna(f"minfs log /projects/{name}"))
 
 
-def undo_brings_back_the_previous_content():
+def test_undo_brings_back_the_previous_content():
     with office():
         anna = Laptop("anna")
         saves = [
@@ -146,7 +146,7 @@ def undo_brings_back_the_previous_content():
         assert "--in-place" in anna("minfs restore /projects", 3)
 
 
-def a_laptop_leaves_and_returns():
+def test_a_laptop_leaves_and_returns():
     with office():
         anna = Laptop("anna")
         script = "for n in $(seq 30); do echo $n >projects/$n; done; exec 3>projects/open 4>projects/2; echo begun; read; "
@@ -176,7 +176,7 @@ def a_laptop_leaves_and_returns():
         assert stored("/projects/2") == "a colleague's newer save"
 
 
-def the_ca_bundle_outlasts_a_public_certificate():
+def test_the_ca_bundle_outlasts_a_public_certificate():
     with office() as server:
         new = "openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256"
         run(f"{new} -subj /CN=public -keyout public.key -out /etc/ssl/certs/ca-certificates.crt")
@@ -207,7 +207,7 @@ office.wait()
 """
 
 
-def undo_works_after_real_editors():
+def test_undo_works_after_real_editors():
     with office():
         anna = Laptop("anna")
         (anna.home / "save.py").write_text(SAVE_IN_LIBREOFFICE)
@@ -236,7 +236,7 @@ def share_beside_ext4():
 SUITES = "connect create read rw dir getinfo setinfo lock rename sharemode streams delete-on-close-perms timestamps compound fileid"
 
 
-def smbtorture_passes_what_it_passes_on_ext4():
+def test_smbtorture_passes_what_it_passes_on_ext4():
     with office():
         share_beside_ext4()
         worse = []
@@ -252,7 +252,7 @@ def smbtorture_passes_what_it_passes_on_ext4():
         assert not worse, worse
 
 
-def a_large_folder_is_listed_within_three_times_of_ext4():
+def test_a_large_folder_is_listed_within_three_times_of_ext4():
     with office():
         share_beside_ext4()
         for top in ("ext4", "/run/minfs-samba/carl"):
@@ -267,14 +267,4 @@ def a_large_folder_is_listed_within_three_times_of_ext4():
 
 
 if __name__ == "__main__":
-    tests = [
-        three_people_edit_undo_and_lose_a_laptop,
-        every_file_is_hers_and_other_accounts_stay_out,
-        undo_brings_back_the_previous_content,
-        a_laptop_leaves_and_returns,
-        the_ca_bundle_outlasts_a_public_certificate,
-        undo_works_after_real_editors,
-        smbtorture_passes_what_it_passes_on_ext4,
-        a_large_folder_is_listed_within_three_times_of_ext4,
-    ]
-    main({test.__name__: test for test in tests}, 2)
+    main(tests_in(globals()), 2)

@@ -8,7 +8,7 @@ import struct
 import time
 from pathlib import Path
 
-from hosts import KEYS, data_server, main, meta_server, random_file, run, start, stop, until, works
+from hosts import KEYS, data_server, main, meta_server, random_file, run, start, stop, tests_in, until, works
 
 NOBODY = "setpriv --reuid 4711 --regid 4711 --clear-groups"
 
@@ -98,7 +98,7 @@ def meta_servers():
     return run("minfs node list", code=None).count(" votes")
 
 
-def files_users_and_keys_survive_each_disk():
+def test_files_users_and_keys_survive_each_disk():
     disks, files = new_disks(4), Files()
     process = serve(disks, "--bucket files")
     run("minfs user add anna")
@@ -134,7 +134,7 @@ def files_users_and_keys_survive_each_disk():
     files.check(*doors)
 
 
-def a_server_takes_more_disks_and_new_ones():
+def test_a_server_takes_more_disks_and_new_ones():
     disks, files = new_disks(3), Files()
     process = serve(disks[:1], "--bucket files")
     files.put()
@@ -152,7 +152,7 @@ def a_server_takes_more_disks_and_new_ones():
     files.check()
 
 
-def drained_disks_give_up_their_meta_servers():
+def test_drained_disks_give_up_their_meta_servers():
     disks, files = new_disks(6), Files()
     process = serve(disks[:3], "--bucket files")
     files.put()
@@ -167,7 +167,7 @@ def drained_disks_give_up_their_meta_servers():
     assert meta_servers() == 3
 
 
-def a_drain_counts_devices():
+def test_a_drain_counts_devices():
     new_disks(3)
     process = serve(["d1/a", "d1/b", "d2/a", "d3/a"], "--bucket files")
     assert "2 devices would be left" in run("minfs node drain disk3", code=None)
@@ -178,7 +178,7 @@ def a_drain_counts_devices():
     until("nothing is at risk", lambda: "\nSurvives the loss of any 1 disk" in run("minfs cluster", code=None))
 
 
-def a_new_disk_on_the_device_of_another_one_gives_up_its_meta_server():
+def test_a_new_disk_on_the_device_of_another_one_gives_up_its_meta_server():
     disks, files = new_disks(3), Files()
     serve(disks, "--bucket files")
     files.put()
@@ -193,7 +193,7 @@ def a_new_disk_on_the_device_of_another_one_gives_up_its_meta_server():
     files.check()
 
 
-def a_forgotten_disk_gives_up_its_meta_server():
+def test_a_forgotten_disk_gives_up_its_meta_server():
     disks, files = new_disks(4), Files()
     serve(disks, "--bucket files")
     files.put()
@@ -204,7 +204,7 @@ def a_forgotten_disk_gives_up_its_meta_server():
     files.check()
 
 
-def either_of_two_disks_goes_on_alone():
+def test_either_of_two_disks_goes_on_alone():
     disks, files = new_disks(2), Files()
     serve(disks, "--bucket files")
     for round_, name in enumerate(disks, 1):
@@ -217,7 +217,7 @@ def either_of_two_disks_goes_on_alone():
     files.check()
 
 
-def an_outdated_one_of_two_disks_serves_only_when_asked():
+def test_an_outdated_one_of_two_disks_serves_only_when_asked():
     disks, files = new_disks(2), Files()
     process = serve(disks, "--bucket files")
     files.put()
@@ -245,7 +245,7 @@ def an_outdated_one_of_two_disks_serves_only_when_asked():
     files.check()
 
 
-def a_witness_counts_only_where_it_can_do_its_job():
+def test_a_witness_counts_only_where_it_can_do_its_job():
     disks, files = new_disks(2), Files()
     os.environ.update(HOME=os.path.abspath("d1/home"), XDG_STATE_HOME=os.path.abspath("d1/state"))
     stop(serve(disks))
@@ -279,7 +279,7 @@ def damage(path, change):
     os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
 
 
-def damaged_small_files_cost_at_most_their_disk():
+def test_damaged_small_files_cost_at_most_their_disk():
     disks, files = new_disks(3), Files()
     stop(serve(disks))
     configure("history: {keep: 7d}")
@@ -299,7 +299,7 @@ def damaged_small_files_cost_at_most_their_disk():
     files.check()
 
 
-def disks_without_any_inode_start_and_delete():
+def test_disks_without_any_inode_start_and_delete():
     disks, files = new_disks(3, "80m"), Files()
     process = serve(disks, "--bucket files")
     files.put()
@@ -320,7 +320,7 @@ def disks_without_any_inode_start_and_delete():
         files.check()
 
 
-def a_full_disk_holds_back_only_what_is_new():
+def test_a_full_disk_holds_back_only_what_is_new():
     disks, files = new_disks(1, "200m"), Files()
     process = serve(disks, "--bucket files")
     files.put()
@@ -343,7 +343,7 @@ def a_full_disk_holds_back_only_what_is_new():
     assert run("minfs ls /").split() == ["files", "fresh", "one", "three", "two"]
 
 
-def a_restore_goes_on_with_more_disks():
+def test_a_restore_goes_on_with_more_disks():
     files = Files()
     process = serve(["first"], "--bucket files")
     files.put([8_000_000] * 7)
@@ -356,7 +356,7 @@ def a_restore_goes_on_with_more_disks():
     files.check()
 
 
-def two_directories_of_one_device_are_one_replica_and_one_capacity():
+def test_two_directories_of_one_device_are_one_replica_and_one_capacity():
     new_disks(2)
     serve(["d1/a", "d1/b", "d2/a"], "--bucket files")
     (files := Files()).put()
@@ -367,7 +367,7 @@ def two_directories_of_one_device_are_one_replica_and_one_capacity():
     files.check()
 
 
-def a_mount_point_of_fstab_without_its_disk_stays_empty():
+def test_a_mount_point_of_fstab_without_its_disk_stays_empty():
     run("cp -a /etc etc")
     Path("etc/fstab").unlink(missing_ok=True)
     Path("etc/fstab").write_text(f"/dev/gone {os.getcwd()}/d1 ext4 nofail 0 2\n")
@@ -379,7 +379,7 @@ def a_mount_point_of_fstab_without_its_disk_stays_empty():
     serve(["d1/minfs"])
 
 
-def directories_of_one_device_and_of_two_servers_are_named():
+def test_directories_of_one_device_and_of_two_servers_are_named():
     stop(serve(["a", "b", "c"]))
     assert "/b are on one device, and count as one disk" in said()
     os.rename("c", "away")
@@ -393,7 +393,7 @@ def directories_of_one_device_and_of_two_servers_are_named():
     assert "not empty" in run("minfs replace-disk a", code=None)
 
 
-def a_full_disk_and_damaged_settings_stop_no_start():
+def test_a_full_disk_and_damaged_settings_stop_no_start():
     disks, files = new_disks(4), Files()
     process = serve(disks, "--bucket files")
     files.put()
@@ -426,7 +426,7 @@ def stored(disks):
     return sum(path.stat().st_size for name in disks for path in Path(name, "blocks").glob("*/*/*/*.dat"))
 
 
-def coded_files_survive_two_disks_and_a_third_deletes_nothing():
+def test_coded_files_survive_two_disks_and_a_third_deletes_nothing():
     disks, files = new_disks(6), Files()
     stop(serve(disks))
     configure("scheduler: {erasure_delay: 0s, balance_rate: 0}")
@@ -485,7 +485,7 @@ def configure(line):
         config.write(line + "\n")
 
 
-def full_disks_are_coded_and_what_needs_space_says_how_much():
+def test_full_disks_are_coded_and_what_needs_space_says_how_much():
     disks, files = new_disks(3, "100m"), Files()
     stop(serve(disks))
     configure("scheduler: {erasure_delay: 0s, fsck_interval: 1s}")
@@ -526,7 +526,7 @@ def full_disks_are_coded_and_what_needs_space_says_how_much():
     files.check()
 
 
-def coding_outlasts_another_default_factor():
+def test_coding_outlasts_another_default_factor():
     disks, files = new_disks(4), Files()
     stop(serve(disks))
     configure("scheduler: {erasure_delay: 0s, fsck_interval: 1s}")
@@ -550,7 +550,7 @@ def coding_outlasts_another_default_factor():
     until("fsck names the shards", lambda: "3+1 shards wanted" in run("minfs fsck", code=None))
 
 
-def one_deep_check_finds_all_lost_blocks_of_a_file():
+def test_one_deep_check_finds_all_lost_blocks_of_a_file():
     serve(disks := new_disks(3), "--bucket files")
     (files := Files()).put([13 << 20])
     until("all replicas are there", is_whole)
@@ -566,7 +566,7 @@ def one_deep_check_finds_all_lost_blocks_of_a_file():
     files.check()
 
 
-def a_drain_keeps_the_shards_spread():
+def test_a_drain_keeps_the_shards_spread():
     meta_server("127.0.0.1", 3, scheduler="erasure_delay: 0s, fsck_interval: 1s")
     for number in range(1, 4):
         data_server(number, f"127.0.0.1{number}")
@@ -581,7 +581,7 @@ def a_drain_keeps_the_shards_spread():
     assert is_whole()
 
 
-def a_start_without_a_leader_blames_no_working_disk():
+def test_a_start_without_a_leader_blames_no_working_disk():
     disks, files = new_disks(3), Files()
     process = serve(disks, "--bucket files")
     files.put()
@@ -602,31 +602,5 @@ def a_start_without_a_leader_blames_no_working_disk():
     files.check()
 
 
-TESTS = [
-    a_drain_keeps_the_shards_spread,
-    one_deep_check_finds_all_lost_blocks_of_a_file,
-    files_users_and_keys_survive_each_disk,
-    coded_files_survive_two_disks_and_a_third_deletes_nothing,
-    a_server_takes_more_disks_and_new_ones,
-    drained_disks_give_up_their_meta_servers,
-    a_drain_counts_devices,
-    a_new_disk_on_the_device_of_another_one_gives_up_its_meta_server,
-    a_forgotten_disk_gives_up_its_meta_server,
-    either_of_two_disks_goes_on_alone,
-    an_outdated_one_of_two_disks_serves_only_when_asked,
-    a_witness_counts_only_where_it_can_do_its_job,
-    damaged_small_files_cost_at_most_their_disk,
-    disks_without_any_inode_start_and_delete,
-    a_full_disk_holds_back_only_what_is_new,
-    a_restore_goes_on_with_more_disks,
-    two_directories_of_one_device_are_one_replica_and_one_capacity,
-    a_mount_point_of_fstab_without_its_disk_stays_empty,
-    full_disks_are_coded_and_what_needs_space_says_how_much,
-    coding_outlasts_another_default_factor,
-    a_full_disk_and_damaged_settings_stop_no_start,
-    directories_of_one_device_and_of_two_servers_are_named,
-    a_start_without_a_leader_blames_no_working_disk,
-]
-
 if __name__ == "__main__":
-    main({test.__name__: test for test in TESTS}, at_once=2)
+    main(tests_in(globals()), at_once=2)

@@ -12,7 +12,7 @@ import threading
 from pathlib import Path
 
 from disks import Files, plug, pull, s3, said, serve
-from hosts import fetch, main, metric, random_file, run, start, stop, until, works
+from hosts import fetch, main, metric, random_file, run, start, stop, tests_in, until, works
 
 KEY = "--encryption-key-file key"
 MARK = b"marked-plaintext"
@@ -58,7 +58,7 @@ def status():
     return json.loads(run("minfs encryption --json", code=None))
 
 
-def only_the_key_opens_the_disk():
+def test_only_the_key_opens_the_disk():
     new_key()
     new_key("other")
     files = Files()
@@ -93,7 +93,7 @@ def only_the_key_opens_the_disk():
     files.check()
 
 
-def a_start_names_the_way():
+def test_a_start_names_the_way():
     new_key()
     plug("d")
     assert "tune2fs -O encrypt /dev/loop" in run(f"minfs server d/minfs {KEY}", 1) and not os.listdir("d/minfs")
@@ -120,7 +120,7 @@ def a_start_names_the_way():
     assert "requires encryption at rest" in run("minfs server declared --s3 127.0.0.1:9000", 1)
 
 
-def keys_rotate_while_clients_work():
+def test_keys_rotate_while_clients_work():
     new_key()
     disks, files, old, done = ["d1", "d2", "d3"], Files(), Path("key").read_text(), threading.Event()
     for name in disks:
@@ -165,7 +165,7 @@ def keys_rotate_while_clients_work():
     assert Path("d3/key.2").exists() and Path("d1/key.1").read_bytes().startswith(b"minfs")
 
 
-def a_new_disk_takes_no_key_that_the_others_refuse():
+def test_a_new_disk_takes_no_key_that_the_others_refuse():
     new_key()
     for name in (disks := ["d1", "d2", "d3"]):
         disk(name)
@@ -194,7 +194,7 @@ def can_start(name, option):
     return works(f"dataserver --unpack --data-dir {name} {option}")
 
 
-def a_conversion_may_be_killed_at_each_step():
+def test_a_conversion_may_be_killed_at_each_step():
     new_key()
     disk("d")
     files, process = Files(), serve(["original"], "--bucket files")
@@ -223,7 +223,7 @@ def a_conversion_may_be_killed_at_each_step():
     files.check()
 
 
-def set_up_and_rotation_may_be_killed_at_each_step():
+def test_set_up_and_rotation_may_be_killed_at_each_step():
     new_key()
     new_key("new")
     disk("d")
@@ -243,7 +243,7 @@ def set_up_and_rotation_may_be_killed_at_each_step():
             assert can_start("d/data", then) and (keys == KEY or Path("d/data/encrypted/proof").read_text() == "whole"), step
 
 
-def no_link_and_no_directory_above_leads_to_plaintext():
+def test_no_link_and_no_directory_above_leads_to_plaintext():
     new_key()
     disk("d")
     stop(serve(["old"]))
@@ -262,7 +262,7 @@ def no_link_and_no_directory_above_leads_to_plaintext():
     serve(["home/minfs"])
 
 
-def a_power_cut_loses_nothing():
+def test_a_power_cut_loses_nothing():
     new_key()
     disk("d")
     files = Files()
@@ -282,7 +282,7 @@ def a_power_cut_loses_nothing():
     run("minfs fsck --deep")
 
 
-def a_site_is_restored_without_the_disk_key():
+def test_a_site_is_restored_without_the_disk_key():
     new_key()
     new_key("of-backups")
     disk("d")
@@ -309,7 +309,7 @@ def a_site_is_restored_without_the_disk_key():
         stop(process)
 
 
-def a_cluster_is_converted_and_keeps_plain_servers_out():
+def test_a_cluster_is_converted_and_keeps_plain_servers_out():
     new_key()
     disk("d")
     peers = [{"id": f"m{n}", "raft_addr": f"localhost:{10090 + n}", "grpc_addr": f"localhost:{9090 + n}"} for n in range(4)]
@@ -360,7 +360,7 @@ def server(name):
     return next((one for one in answer.get("servers", []) if one["name"] == name), {})
 
 
-def a_copy_of_an_sse_c_object_in_a_mount_has_one_size():
+def test_a_copy_of_an_sse_c_object_in_a_mount_has_one_size():
     os.mkdir("mnt")
     process = serve(["data"], "--bucket vault --mount mnt --allow-sse-c --trusted-proxy 127.0.0.1")
     key, header = os.urandom(32), "-H x-amz-server-side-encryption-customer"
@@ -381,19 +381,5 @@ def a_copy_of_an_sse_c_object_in_a_mount_has_one_size():
     stop(process)
 
 
-TESTS = [
-    a_copy_of_an_sse_c_object_in_a_mount_has_one_size,
-    a_new_disk_takes_no_key_that_the_others_refuse,
-    only_the_key_opens_the_disk,
-    a_start_names_the_way,
-    keys_rotate_while_clients_work,
-    a_conversion_may_be_killed_at_each_step,
-    set_up_and_rotation_may_be_killed_at_each_step,
-    no_link_and_no_directory_above_leads_to_plaintext,
-    a_power_cut_loses_nothing,
-    a_site_is_restored_without_the_disk_key,
-    a_cluster_is_converted_and_keeps_plain_servers_out,
-]
-
 if __name__ == "__main__":
-    main({test.__name__: test for test in TESTS}, at_once=2)
+    main(tests_in(globals()), at_once=2)

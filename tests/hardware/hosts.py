@@ -234,6 +234,11 @@ def benchmark(measure):
                 run(f"umount {place}")
 
 
+def tests_in(names):
+    """Returns each function `test_NAME` of a module by its NAME."""
+    return {name.removeprefix("test_"): test for name, test in names.items() if name.startswith("test_")}
+
+
 def main(tests, at_once):
     """Runs the tests, which are functions by their names, each in a process of its own."""
     programs, names = os.path.abspath(sys.argv[1]), sys.argv[2:] or list(tests)

@@ -12,7 +12,7 @@ import time
 from contextlib import contextmanager
 from pathlib import Path
 
-from hosts import FAR, KEYS, NEAR, clock, disk, main, metric, random_file, run, start, stop, until, works
+from hosts import FAR, KEYS, NEAR, clock, disk, main, metric, random_file, run, start, stop, tests_in, until, works
 
 PROFILE = "laptop/minfs/profiles/default.d"
 PERIOD = 120 * 24 * 3600
@@ -98,7 +98,7 @@ assert s3.get_object(**named)["Body"].read() == b"private"
 """
 
 
-def a_person_connects_works_and_is_revoked():
+def test_a_person_connects_works_and_is_revoked():
     there, local = laptop(), serve("data")
     assert open_ports() == [] and "--network" in run("minfs user invite admin --to early.txt", 5) and not os.path.exists("early.txt")
     stop(local)
@@ -159,7 +159,7 @@ with context.wrap_socket(socket.create_connection(("nas", 9443), 20)) as tls:
 """
 
 
-def nothing_opens_without_a_key():
+def test_nothing_opens_without_a_key():
     there = laptop()
     for empty in ["env MINFS_NETWORK=", ""]:
         closed = serve("data", empty)
@@ -210,7 +210,7 @@ def nothing_opens_without_a_key():
     assert sorted(os.listdir("laptop/minfs/profiles")) == ["default.d", "default.yaml"]
 
 
-def disks_change_and_the_ports_stay():
+def test_disks_change_and_the_ports_stay():
     there = laptop()
     for name in ["d1", "d2", "d3"]:
         disk(name, "size=1g")
@@ -234,7 +234,7 @@ def disks_change_and_the_ports_stay():
     assert Path("got").read_bytes() == first == Path("mnt/first").read_bytes()
 
 
-def a_restored_server_keeps_its_ca():
+def test_a_restored_server_keeps_its_ca():
     there = laptop()
     stop(serve("data"))
     os.mkdir("backups")
@@ -258,7 +258,7 @@ def move(on, device, address):
     run(f"{on} ip address add {address}/24 dev {device}")
 
 
-def a_mount_survives_a_home_network():
+def test_a_mount_survives_a_home_network():
     there = laptop()
     serve("data --network nas")
     connect_anna(there)
@@ -322,7 +322,7 @@ def under_load(*commands):
     assert all(has_worked for _, has_worked in results), [command for command, has_worked in results if not has_worked]
 
 
-def a_public_certificate_is_renewed_under_load():
+def test_a_public_certificate_is_renewed_under_load():
     there, files = laptop(), "--https-cert live/fullchain.pem --https-key live/privkey.pem"
     assert "live/fullchain.pem" in run(f"minfs server data {files}", 1)
     server = serve(f"data --network nas {files}")
@@ -359,7 +359,7 @@ def a_public_certificate_is_renewed_under_load():
     stop(server)
 
 
-def its_own_certificates_are_renewed_under_load():
+def test_its_own_certificates_are_renewed_under_load():
     # The server's clock begins ten minutes before a renewal.
     there, ahead = laptop(), int(PERIOD - time.time() % PERIOD - 600)
     serve("data --network nas", clock(ahead))
@@ -375,9 +375,4 @@ def its_own_certificates_are_renewed_under_load():
 
 
 if __name__ == "__main__":
-    tests = [
-        a_public_certificate_is_renewed_under_load, disks_change_and_the_ports_stay, a_restored_server_keeps_its_ca,
-        a_mount_survives_a_home_network,
-        a_person_connects_works_and_is_revoked, nothing_opens_without_a_key, its_own_certificates_are_renewed_under_load,
-    ]
-    main({test.__name__: test for test in tests}, at_once=3)
+    main(tests_in(globals()), at_once=3)

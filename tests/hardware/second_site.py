@@ -138,6 +138,7 @@ def a_change_is_safe_within_15_seconds():
             lags.append(catch_up())
     print(f"lag at 10 Mbit/s and 30 ms: median {statistics.median(lags):.1f} s, worst {max(lags):.1f} s")
     assert max(lags) <= 15
+    assert "\nThis is a single server: the changes since its last backup" in run("minfs cluster")
 
 
 def postgres_opens_from_each_step():

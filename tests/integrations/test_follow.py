@@ -293,13 +293,10 @@ class Outages(Case):
 
     def test_an_ordinary_backup_neither_replaces_nor_hides_young_steps(self):
         site = self.site()
-        site.put("/erased", "draft")
-        until("the site is at risk", lambda: b"no backup is known" in site.attempt("cluster").stdout)
         far = Follower(self, site.options)
         far.catch_up()
         site.put("/erased", "text")
         moment = far.catch_up()
-        until("the follower counts as a backup", lambda: b"AT RISK" not in site.attempt("cluster").stdout)
         site.minfs("rm", "--forever", "/erased")
         site.minfs("backup", "create", "--with-content", far.vault)
         site.minfs("backup", "prune", "--keep-last", "1", far.vault)

@@ -5,9 +5,14 @@ use tokio::net::TcpStream;
 
 /// Fetches a page, and returns its status code and body. Returns `None` if the server cannot be reached.
 pub async fn get(addr: &str, path: &str) -> Option<(u16, String)> {
+    send("GET", addr, path).await
+}
+
+/// Sends a request without a body, and returns what [`get`] returns.
+pub async fn send(method: &str, addr: &str, path: &str) -> Option<(u16, String)> {
     let mut stream = TcpStream::connect(addr).await.ok()?;
     // With HTTP/1.0 the body has no chunks, and the server closes the connection behind it.
-    let request = format!("GET {path} HTTP/1.0\r\nHost: {addr}\r\n\r\n");
+    let request = format!("{method} {path} HTTP/1.0\r\nHost: {addr}\r\nContent-Length: 0\r\n\r\n");
     stream.write_all(request.as_bytes()).await.ok()?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await.ok()?;

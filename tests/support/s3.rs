@@ -3,9 +3,6 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-
 use super::cluster::{EVENTUALLY, Port};
 use super::process::Running;
 use super::skip::skip;
@@ -50,23 +47,11 @@ impl S3 {
             .map(Running)
             .unwrap();
         let server = S3 { process, port };
-        until("S3 makes a bucket", EVENTUALLY, async || {
-            server.make_bucket(bucket).await
-        })
-        .await;
+        let address = format!("127.0.0.1:{}", server.port.number);
+        let make_bucket = async || super::http::send("PUT", &address, &format!("/{bucket}")).await;
+        let (status, answer) = until("S3 answers", EVENTUALLY, make_bucket).await;
+        assert_eq!(status, 200, "{answer}");
         Some(server)
-    }
-
-    async fn make_bucket(&self, name: &str) -> Option<()> {
-        let address = format!("127.0.0.1:{}", self.port.number);
-        let mut stream = TcpStream::connect(&address).await.ok()?;
-        let request = format!("PUT /{name} HTTP/1.0\r\nHost: {address}\r\nContent-Length: 0\r\n\r\n");
-        stream.write_all(request.as_bytes()).await.ok()?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.ok()?;
-        let status = answer.split(' ').nth(1)?;
-        assert_eq!(status, "200", "{answer}");
-        Some(())
     }
 
     /// Returns the environment variables that a program needs to connect to this S3 server.

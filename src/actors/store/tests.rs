@@ -110,6 +110,10 @@ async fn a_backup_gets_the_state_as_it_was_at_its_snapshot() {
     );
 }
 
+async fn apply(store: &Addr<StoreActor>, entry: Entry) {
+    store.send(ApplyEntries(vec![entry])).await.unwrap().unwrap();
+}
+
 fn exists(reader: &StateReader, path: &str) -> bool {
     let found = reader.read(|view| {
         find(
@@ -164,11 +168,7 @@ async fn entries_that_only_the_state_has_are_in_a_snapshot_before_the_log_is_pur
     );
     assert_eq!(covered().await, None);
 
-    store
-        .send(ApplyEntries(vec![entry(3, &["/d"])]))
-        .await
-        .unwrap()
-        .unwrap();
+    apply(&store, entry(3, &["/d"])).await;
     assert!(snapshot_if_ahead_of_log(&mut log, &port).await.unwrap());
     assert_eq!(covered().await, Some(3));
     assert!(
@@ -177,11 +177,7 @@ async fn entries_that_only_the_state_has_are_in_a_snapshot_before_the_log_is_pur
     );
 
     // The log is purged without a snapshot.
-    store
-        .send(ApplyEntries(vec![entry(4, &["/e"])]))
-        .await
-        .unwrap()
-        .unwrap();
+    apply(&store, entry(4, &["/e"])).await;
     log.purge(entry(4, &[]).log_id).await.unwrap();
     assert!(snapshot_if_ahead_of_log(&mut log, &port).await.unwrap());
     assert_eq!(covered().await, Some(4));
@@ -209,20 +205,12 @@ async fn applying_entries_answers_every_command_and_updates_the_applied_index() 
 async fn an_installed_snapshot_replaces_the_whole_state() {
     let (one, other) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let (source, ..) = start(one.path());
-    source
-        .send(ApplyEntries(vec![entry(0, &["/new"])]))
-        .await
-        .unwrap()
-        .unwrap();
+    apply(&source, entry(0, &["/new"])).await;
     let snapshot = source.send(BuildSnapshot).await.unwrap().unwrap();
     assert_eq!(snapshot.meta.last_log_id.map(|id| id.index), Some(0));
 
     let (target, applied, reader) = start(other.path());
-    target
-        .send(ApplyEntries(vec![entry(0, &["/old"])]))
-        .await
-        .unwrap()
-        .unwrap();
+    apply(&target, entry(0, &["/old"])).await;
     target
         .send(InstallSnapshot(snapshot.clone()))
         .await
@@ -244,11 +232,7 @@ async fn an_installed_snapshot_replaces_the_whole_state() {
 async fn a_closed_store_applies_nothing_and_the_next_one_has_the_whole_state() {
     let dir = TempDir::new().unwrap();
     let (store, _, reader) = start(dir.path());
-    store
-        .send(ApplyEntries(vec![entry(0, &["/a"])]))
-        .await
-        .unwrap()
-        .unwrap();
+    apply(&store, entry(0, &["/a"])).await;
     store.send(CloseStore).await.unwrap().unwrap();
     let error = store
         .send(ApplyEntries(vec![entry(1, &["/b"])]))
