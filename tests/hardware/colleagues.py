@@ -137,8 +137,8 @@ def test_undo_brings_back_the_previous_content():
             "sed -i s/good/spoilt/ $F",
         ]
         undo_works_after(anna, saves)
-        assert "Stale" in anna("exec 3<>projects/0.txt; minfs -q restore /projects/0.txt; echo lost | dd conv=fsync >&3", 1)
-        anna("exec 3<>projects/scratch; rm projects/scratch; echo unnamed | dd conv=fsync >&3")
+        assert "Stale" in anna("exec 3<>projects/0.txt; ln projects/0.txt projects/ln; rm projects/ln; minfs -q restore /projects/0.txt; echo lost | dd conv=fsync >&3", 1)
+        anna("exec 3<>projects/scratch; ln projects/scratch projects/ln; rm projects/ln projects/scratch; echo unnamed | dd conv=fsync >&3")
         anna("mkdir projects/held; echo back | minfs -q put - /projects/held/f")
         assert anna("cd projects/held; rm -r ../held; minfs -q restore /projects/held; ls ~/projects/held; cat ~/projects/held/f") == "f\nback\n"
         assert "content is unchanged" in anna("echo only | minfs -q put - /projects/only; chmod 600 projects/only; minfs restore /projects/only")

@@ -292,6 +292,7 @@ impl Fs {
         };
         let name = self.to_change(&place).await?;
         let (removed, target) = (name.inode, Some(name.target()));
+        self.note_removal(removed).await;
         let delete = Operation::Delete(Delete {
             target,
             recursive: false,
@@ -320,6 +321,8 @@ impl Fs {
         let expected = self.expected_of_rename(&from, &to, replace).await?;
         let (old, new) = (self.to_change(&from).await?, self.to_change(&to).await?);
         let (source, destination, moving, replaced) = (old.target(), new.target(), old.inode, new.inode);
+        self.note_removal(replaced.filter(|_| replace == Replace::Yes))
+            .await;
         self.prepare_for(pid, moving, &to).await?;
         if replace == Replace::Exchange {
             self.prepare_for(pid, replaced, &from).await?;

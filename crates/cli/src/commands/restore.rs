@@ -74,6 +74,7 @@ async fn with_advice(client: &Client, path: &str, mut error: Error) -> Error {
             Ok(Some(node)) if node.kind() == Kind::Symlink => ". This is a symbolic link: restore the file that it points to",
             Ok(Some(_)) => ", and the history has no other content under this name. If the file was renamed, restore its former path with --at",
             _ if Path::new(path).exists() => ". This is a path on your machine: give the path in MinFS, as `minfs ls /` shows it",
+            _ if why.starts_with("parent directory not found") => ". If that directory was deleted, restore it, or add a time, such as --at 10m",
             _ => "",
         });
         if why.starts_with("nothing was deleted") && has_expired_early(client).await {

@@ -104,6 +104,8 @@ struct State {
     saves: Saves,
     /// Whether a commit has succeeded since [`File::check_has_name`] last asked for the file's names.
     has_new_commit: bool,
+    /// Whether this mount has removed the last name of the file. Only a personal mount records that.
+    is_deleted_here: bool,
     /// Whether the file was opened with `O_RDWR`, in which case a memory mapping may have dirtied its pages.
     may_be_mapped: bool,
     /// The session that pinned the file to keep it alive after deletion.
@@ -366,6 +368,7 @@ impl Fs {
             last_commit: None,
             saves: Saves::default(),
             has_new_commit: false,
+            is_deleted_here: false,
             may_be_mapped: false,
             pinned: None,
             has_locked: None,

@@ -19,11 +19,7 @@ impl File {
     /// In a personal mount, fails with `ESTALE` if another client has deleted or replaced the file, as NFS does.
     /// Otherwise a person would believe that her document is saved, although it vanishes when she closes it.
     pub(super) async fn check_has_name(&self, fs: &Fs) -> Result<()> {
-        let was_removed_here = fs
-            .inodes()
-            .get(self.number)
-            .is_some_and(|inode| inode.was_removed);
-        if !fs.owners.is_personal() || was_removed_here || self.state().is_unnamed {
+        if !fs.owners.is_personal() || self.state().is_deleted_here || self.state().is_unnamed {
             return Ok(());
         }
         if std::mem::take(&mut self.state().has_new_commit) {
@@ -75,6 +71,17 @@ impl OpenFile {
 }
 
 impl Fs {
+    /// Tells [`File::check_has_name`] that this mount is about to remove a name of the inode `number`.
+    pub(crate) async fn note_removal(&self, number: Option<u64>) {
+        if self.owners.is_personal()
+            && let Some(file) = number.and_then(|number| self.open_file(number))
+        {
+            let is_known = file.refresh(self, Duration::ZERO).await.is_ok();
+            let mut state = file.state();
+            state.is_deleted_here |= !is_known || state.node.links.unwrap_or(1) == 1;
+        }
+    }
+
     /// Waits until the buffered writes of all files are committed or lost.
     pub(crate) async fn flush_all(self: &Arc<Self>) {
         join_all(self.all_files().iter().map(|file| file.flush(self))).await;

@@ -368,8 +368,8 @@ fn origin_after(context: ChangeContext<'_>, old: &Entry, revision: Revision) -> 
 
 /// Returns whether `old` is only a part of the save that `revision` continues.
 ///
-/// A synced version counts as finished, so that a database which stays open has a version for each minute. But programs
-/// also sync in the middle of a save. Such a save either goes on at the end of the file, or began only seconds ago.
+/// An `fsync` alone does not end a save, because programs also sync in the middle of one. The next save begins when the
+/// program has paused, too, and then overwrites something.
 fn is_unfinished(context: ChangeContext<'_>, old: &Entry, revision: Revision) -> bool {
     let Revision::Content {
         is_same_save,
@@ -379,8 +379,8 @@ fn is_unfinished(context: ChangeContext<'_>, old: &Entry, revision: Revision) ->
     else {
         return false;
     };
-    let has_just_begun = context.stamp.ms() - old.first().ms() < SHORT_LIFE_MS;
-    is_same_save || context.format >= WITH_UNDO_OF_STEPS && (only_appends || has_just_begun)
+    let has_paused = !follows_within(context, old, SHORT_LIFE_MS);
+    is_same_save || context.format >= WITH_UNDO_OF_STEPS && (only_appends || !has_paused)
 }
 
 /// Replaces `old` with `entry` under one name. `old` moves to the history, unless this change only amends it.

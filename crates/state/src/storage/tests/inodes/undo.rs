@@ -451,14 +451,15 @@ fn a_restore_skips_what_a_mount_was_still_writing() {
 
 #[test]
 fn a_save_that_syncs_before_a_whole_minute_and_goes_on_after_it_is_undone_as_one() {
-    // A slow copy appends, an editor fills in a header, and a database commits again much later.
+    // A slow copy appends, an editor fills in a header, and a person saves again much later.
     for (pause_ms, offset, restored) in [(30_000, 2, "good"), (2000, 0, "good"), (30_000, 0, "22")] {
         let mut rig = of_format(WITH_UNDO_OF_STEPS);
-        rig.now += 119_000 - rig.now % 60_000;
+        rig.now += 109_000 - rig.now % 60_000;
         let session = rig.open_session();
         rig.all([text("/f", "good")]);
         let file = rig.handle("/f");
         rig.step(session, write(&file, None, false, false)).unwrap();
+        rig.now += 10_000;
         rig.step(session, write(&file, Some("22"), true, true)).unwrap();
         rig.now += pause_ms;
         let mut rest = write(&file, Some("333"), true, false);
