@@ -132,6 +132,7 @@ def test_undo_brings_back_the_previous_content():
             # The pauses are those of a person who saves a document that stays open.
             "echo zero >$F; /usr/bin/python3 -c \"import os, time; f = os.open('$F', 2)\nfor text in b'first', b'good ', b'spoilt': time.sleep(2); os.pwrite(f, text, 0); os.fsync(f)\"",
             "(echo spoilt; sleep 2; echo more) | dd of=$F bs=7 oflag=sync",
+            "(printf spo; sleep 2; echo ilt) | dd of=$F bs=4 oflag=sync conv=notrunc",
             "rsync -a ../spoilt $F",
             "rsync -a --inplace ../spoilt $F",
             "sed -i s/good/spoilt/ $F",

@@ -154,7 +154,7 @@ class Restores(unittest.TestCase):
         site.start()
         servers.until("the history has expired", lambda: len(site.json("log", "/f")["versions"]) == 1)
         self.assertIn(b"min_free", site.attempt("restore", "/f").stderr)
-        self.assertIn(b"min_free", site.attempt("cluster").stdout)
+        servers.until("the overview warns", lambda: b"min_free" in site.attempt("cluster").stdout)
 
     def test_the_audit_log_shows_a_preview_as_refused(self):
         site = self.start()

@@ -23,6 +23,8 @@ pub(super) struct Saves {
     written: Option<Instant>,
     /// The size that the file must have while a program writes it from start to end, unless somebody else writes, too.
     saved_to: Option<u64>,
+    /// The offset at which the content of the last commit ended.
+    last_end: Option<u64>,
 }
 
 impl Saves {
@@ -45,6 +47,8 @@ impl Saves {
     /// Notes `patch` as the next part of a person's document, which has `size` bytes. Call it before [`Self::mark`].
     pub(super) fn follow_document(&mut self, patch: &mut Patch, size: u64, now: Instant) {
         self.amends &= !self.begins_save(patch, size, now);
+        let last = patch.content.last();
+        self.last_end = last.map(|(offset, data)| offset + data.len() as u64);
         if patch.write.truncate == Some(0) {
             self.written = None;
             self.saved_to = Some(patch.write.extend_to);
@@ -55,11 +59,7 @@ impl Saves {
         }
         // The rest of a save can arrive minutes later, after an outage. It must not mix with a colleague's newer save.
         patch.write.expected_size = self.saved_to.filter(|end| start_of(patch) == Some(*end));
-        let end = patch
-            .content
-            .last()
-            .map(|(offset, data)| offset + data.len() as u64);
-        self.saved_to = patch.write.expected_size.and(end);
+        self.saved_to = patch.write.expected_size.and(self.last_end);
     }
 
     /// Records in `patch` whether it continues the previous commit.
@@ -69,12 +69,13 @@ impl Saves {
     }
 
     /// Returns whether `patch` begins another save of a file that has stayed open. A pause alone does not show that,
-    /// because a slow save has pauses, too, after which it appends or fills in a header. The file has `size` bytes.
+    /// because a slow save has pauses, too, after which it goes on or fills in a header. The file has `size` bytes.
     fn begins_save(&self, patch: &Patch, size: u64, now: Instant) -> bool {
         let start = start_of(patch);
         let starts_over =
             start == Some(0) && bytes_of(patch) > SMALL.min(size / 2) || patch.write.truncate == Some(0);
-        let edits_synced = self.is_synced && start.is_some_and(|start| start < size);
+        let edits_synced =
+            self.is_synced && start != self.last_end && start.is_some_and(|start| start < size);
         (starts_over || edits_synced) && self.written.is_some_and(|at| now >= at + BETWEEN_SAVES)
     }
 }

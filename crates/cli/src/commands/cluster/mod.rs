@@ -6,6 +6,8 @@
 mod data_servers;
 mod verify;
 
+use std::time::Duration;
+
 use clap::Args;
 use minfs_client::view::{self, Health, MetaServer};
 use minfs_client::{Client, host_port};
@@ -111,8 +113,9 @@ impl Cluster {
             out.line(printable(&follower.to_string()));
         }
         notices.for_each(|notice| out.line(notice));
-        if tolerance.is_some()
-            && let Ok(space) = client.erasure_coding().await
+        // The time limit is for a leader that waits for the reports of the DataServers.
+        if tolerance.is_some_and(|found| found.known)
+            && let Ok(Ok(space)) = tokio::time::timeout(Duration::from_secs(2), client.erasure_coding()).await
             && space.free_bytes < space.reserved_bytes
         {
             out.line("The disks are nearly full, so the history expires early, and undo may fail. Free some space, or lower `history.min_free`.");
