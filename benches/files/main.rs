@@ -43,7 +43,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use minfs_client::files::{Content, Files, TransferOptions};
-use support::blocks::{DataServers, checked, content, impatient};
+use support::blocks::{DataServers, content};
 use support::cluster::{Cluster, Setup};
 use support::minfs::{done, ended, minfs};
 use support::wait::until;
