@@ -150,9 +150,14 @@ impl Disk {
             }
             UNNAMED => self.rename(directory, vec![(name, None)]),
             RENAMED => {
-                assert_eq!(directory, at, "a rename into another directory is not modelled");
                 let id = self.names_now(self.inodes[&directory])[&name];
-                self.rename(directory, vec![(name, None), (path(data), Some(id))]);
+                if directory == at {
+                    self.rename(directory, vec![(name, None), (path(data), Some(id))]);
+                } else {
+                    // Each of the two directories needs its own flush.
+                    self.rename(directory, vec![(name, None)]);
+                    self.rename(at, vec![(path(data), Some(id))]);
+                }
             }
             WRITTEN => self.change(
                 file,

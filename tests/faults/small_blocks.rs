@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 
 use minfs_dataserver::testing::{MetaServer, Peer, declared, peer, read, some_bytes, write};
@@ -19,7 +19,7 @@ use super::machine::{self, Machine};
 use super::setting;
 use super::support::cluster::EVENTUALLY;
 use super::support::wait::until;
-use crate::support::process::program;
+use crate::support::process::{Running, program};
 
 /// Each client has blocks of its own.
 const CLIENTS: u64 = 6;
@@ -29,9 +29,14 @@ const BLOCKS: u64 = 8;
 /// one possibility.
 type Possible = Arc<Mutex<BTreeMap<u64, Vec<Option<u8>>>>>;
 
-fn data(seed: u8) -> Vec<u8> {
-    // One block in eight is too large for a pack, and gets a file of its own.
-    let least = if seed % 8 == 7 { 256 << 10 } else { 0 };
+/// Whether the block is too large for a pack, and gets a file of its own. For such a file, only an acknowledged write is
+/// durable. A deleted one may come back, and the leader then has it deleted again.
+fn is_large(block: u64) -> bool {
+    block.is_multiple_of(BLOCKS)
+}
+
+fn data(block: u64, seed: u8) -> Vec<u8> {
+    let least = if is_large(block) { 256 << 10 } else { 0 };
     some_bytes(least + usize::from(seed) * 300, seed)
 }
 
@@ -67,8 +72,6 @@ async fn a_data_server_loses_no_acknowledged_small_block() {
             && compare(&peer, &possible).await
         {
             if cut == cuts {
-                process.kill().unwrap();
-                process.wait().unwrap();
                 break;
             }
             machine.kill_before_call(random.random_range(1..200));
@@ -98,7 +101,7 @@ async fn a_data_server_loses_no_acknowledged_small_block() {
     assert!(written > 10, "only {written} blocks were written");
 }
 
-fn start(meta: &MetaServer, data_dir: &Path, environment: &[(&str, std::path::PathBuf)]) -> Child {
+fn start(meta: &MetaServer, data_dir: &Path, environment: &[(&str, std::path::PathBuf)]) -> Running {
     meta.state().heartbeats.clear();
     Command::new(program("dataserver"))
         .args([
@@ -117,6 +120,7 @@ fn start(meta: &MetaServer, data_dir: &Path, environment: &[(&str, std::path::Pa
         .stdin(Stdio::null())
         .stderr(Stdio::null())
         .spawn()
+        .map(Running)
         .unwrap()
 }
 
@@ -130,9 +134,13 @@ async fn compare(peer: &Peer, possible: &Possible) -> bool {
             Err(status) if status.code() == Code::DataLoss => panic!("{status}"),
             Err(_) => return false,
         };
-        let seed = seeds.iter().find(|seed| seed.map(data) == found);
+        let seed = seeds
+            .iter()
+            .find(|seed| seed.map(|seed| data(block, seed)) == found);
         let seed = *seed.unwrap_or_else(|| panic!("block {block} is none of {seeds:?}"));
-        possible.lock().unwrap().insert(block, vec![seed]);
+        if !is_large(block) {
+            possible.lock().unwrap().insert(block, vec![seed]);
+        }
     }
     true
 }
@@ -142,7 +150,7 @@ async fn change(peer: Peer, client: u64, possible: Possible, seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
     loop {
         let block = 1 + client * BLOCKS + random.random_range(0..BLOCKS);
-        let new: Option<u8> = random.random_bool(0.7).then(|| random.random());
+        let new: Option<u8> = (is_large(block) || random.random_bool(0.7)).then(|| random.random());
         let before = || vec![None];
         possible
             .lock()
@@ -152,7 +160,7 @@ async fn change(peer: Peer, client: u64, possible: Possible, seed: u64) {
             .push(new);
         let done = match new {
             Some(seed) => {
-                let data = data(seed);
+                let data = data(block, seed);
                 let answer = write(&peer, declared(block, &[], &data), &data).await;
                 answer.is_ok_and(|answer| answer.success)
             }
