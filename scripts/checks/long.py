@@ -151,7 +151,7 @@ def all_parts(full: bool) -> dict[str, Part]:
             "many clients and mounts, the drill of a backup with many files, and new MetaServers for all",
             ignored(cluster, "ten_thousand_silent three_nodes_become_five every_node_is_replaced"),
             larger(f"MINFS_MOUNTS={size(200, 1000)}", cluster, "mount::crowd"),
-            larger(f"MINFS_DRILL_FILES={size(5000, 100_000)}", cluster, "backups::drill"),
+            Step(f"MINFS_DRILL_FILES={size(5000, 100_000)} " + ignored(cluster, "backups::drill").command, "backups::drill"),
         ),
         "random": Part(
             "more seeds: S3 against moto, sync against rsync, the simulation of leases",
@@ -189,6 +189,7 @@ def all_parts(full: bool) -> dict[str, Part]:
             ignored(cluster, "integrations::limits"),
             tools="s3 fuse network", root=True,
         ),
+        "volumes": Part("the CSI driver without Kubernetes", ignored(cluster, "integrations::volumes"), tools="s3 fuse network", root=True),
         "round-trips": Part(
             "the round trips and bytes of `git status` and of shuffled reads in a distant mount, with the release build",
             Step("scripts/bench-latency.sh --only 'git status|of 2000'"), tools="fuse network", root=True,

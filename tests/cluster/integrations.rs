@@ -78,6 +78,7 @@ fn limits() {
 }
 
 #[test]
+#[ignore = "long: takes a minute of CPU time"]
 fn volumes() {
     run(&["test_volumes"]);
 }

@@ -213,6 +213,7 @@ async fn restored_cluster(backup: &str) -> Tree {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: takes a minute of CPU time"]
 async fn after_the_loss_of_all_servers_each_backup_gives_the_tree_of_its_moment() {
     let _turn = crate::standalone::turn();
     let dir = TempDir::new().unwrap();
