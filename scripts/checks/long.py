@@ -175,7 +175,7 @@ def all_parts(full: bool) -> dict[str, Part]:
         ),
         "events": Part(
             "random changes through all doors, while gateways and servers are killed and the webhook fails",
-            Step(f"MINFS_EVENT_SEEDS={size(4, 40)} " + ignored(cluster, "events_give_the_listing").command, "events_give_the_listing"),
+            Step(f"MINFS_EVENT_SEEDS={size(4, 40)} " + ignored(cluster, "integrations::events").command, "integrations::events"),
             tools="fuse s3", root=True,
         ),
         "import": Part(

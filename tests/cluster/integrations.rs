@@ -84,6 +84,7 @@ fn volumes() {
 }
 
 #[test]
+#[ignore = "long: takes a minute of CPU time"]
 fn events() {
     run(&["test_events.Events"]);
 }
