@@ -8,7 +8,7 @@
 //! - The time until all blocks have three replicas again after a DataServer is lost. `benches/reports` measures
 //!   the repair of many small blocks.
 //! - How much a client is slowed down while two new DataServers are filled.
-//! - Files (`transfers`) and S3 objects (`objects`) written and read per second, compared with SeaweedFS.
+//! - Files (`transfers`) written and read per second, compared with SeaweedFS.
 //! - S3 objects and byte ranges transferred per second, compared with MinIO (`minio`).
 //!
 //! Three MetaServers and four DataServers run on this machine. The DataServers use the same short intervals as in the
@@ -19,7 +19,6 @@
 //! - `MINFS_BENCH_MIB` (400): the size of the transferred file in MiB.
 //! - `MINFS_BENCH_BALANCED` (2,048): the MiB of files that are stored when the new DataServers join.
 //! - `MINFS_BENCH_MANY` (3,000): the number of files that are written and read.
-//! - `MINFS_BENCH_OBJECTS` (100,000): the number of objects that are written through S3 and listed.
 //! - `MINFS_BENCH_SECURED` (3,000): the number of files for comparing a secured cluster with an open cluster.
 //! - `MINFS_BENCH_RANGES` (3,000): the number of range requests per round in the comparison with MinIO.
 //!
@@ -28,7 +27,6 @@
 #![allow(clippy::unwrap_used)]
 
 mod minio;
-mod objects;
 mod seaweed;
 #[path = "../../tests/support/mod.rs"]
 mod support;
@@ -94,10 +92,6 @@ async fn measure() {
     let secured = setting("MINFS_BENCH_SECURED", 3000);
     if secured > 0 {
         transfers::secured_beside_open(secured).await;
-    }
-    let objects = setting("MINFS_BENCH_OBJECTS", 100_000);
-    if objects > 0 {
-        objects::measure(&weed(), objects).await;
     }
     let ranges = setting("MINFS_BENCH_RANGES", 3000);
     match std::env::var("MINFS_BENCH_MINIO") {

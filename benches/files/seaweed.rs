@@ -60,32 +60,6 @@ impl Seaweed {
         seaweed
     }
 
-    /// Serves the directory of one bucket through S3. Returns the endpoint.
-    pub async fn serve_s3(&mut self, weed: &str, bucket: &str, [access_key, secret]: [&str; 2]) -> String {
-        let made = self
-            .client
-            .post(self.url(&format!("/buckets/{bucket}/")))
-            .send()
-            .await;
-        made.unwrap().error_for_status().unwrap();
-        let keys = format!(
-            r#"{{"identities": [{{"name": "{access_key}", "actions": ["Admin", "Read", "Write", "List"],
-                "credentials": [{{"accessKey": "{access_key}", "secretKey": "{secret}"}}]}}]}}"#
-        );
-        fs::write(self.dir.path().join("keys.json"), keys).unwrap();
-        let filer = self.filer.trim_start_matches("http://");
-        let (host, port) = filer.rsplit_once(':').unwrap();
-        let grpc = port.parse::<u16>().unwrap() + GRPC_OFFSET;
-        let filer = format!("-filer={host}:{port}.{grpc}");
-        let others = ["-config=keys.json", "-port.iceberg=0", "-port.lance=0", &filer];
-        let endpoint = format!("http://127.0.0.1:{}", self.start(weed, "s3", None, &others));
-        until("SeaweedFS serves S3", START, async || {
-            self.client.get(&endpoint).send().await.ok().map(drop)
-        })
-        .await;
-        endpoint
-    }
-
     /// Starts a server and returns its port. `data` is the name of the option for the data directory.
     fn start(&mut self, weed: &str, kind: &str, data: Option<&str>, arguments: &[&str]) -> u16 {
         let port = Port::free();

@@ -21,7 +21,7 @@ use super::table::{self, Rounds, turns};
 const ROUNDS: usize = 5;
 
 /// The directory with all files.
-pub const TOP: &str = "/bench";
+const TOP: &str = "/bench";
 
 /// Files that are written and then read.
 struct Case {
@@ -34,7 +34,7 @@ struct Case {
 }
 
 /// A system with four servers for data on this machine. Each file has three replicas.
-pub enum System {
+enum System {
     MinFs {
         cluster: Box<Cluster>,
         data: DataServers,
@@ -44,7 +44,7 @@ pub enum System {
 }
 
 impl System {
-    pub async fn minfs() -> System {
+    async fn minfs() -> System {
         let cluster = Cluster::formed(Setup::default()).await;
         let data = DataServers::started(&cluster, 4).await;
         let client = cluster.any_client().await;
@@ -138,7 +138,7 @@ impl System {
     }
 
     /// The processor time of all servers and of this process, which is the client.
-    pub fn used(&self) -> Duration {
+    fn used(&self) -> Duration {
         let servers = match self {
             System::MinFs { cluster, data, .. } => {
                 let meta = cluster.all().into_iter().map(|n| cluster.processor_time(n));
