@@ -29,8 +29,8 @@ const BLOCKS: u64 = 8;
 /// one possibility.
 type Possible = Arc<Mutex<BTreeMap<u64, Vec<Option<u8>>>>>;
 
-/// Whether the block is too large for a pack, and gets a file of its own. For such a file, only an acknowledged write is
-/// durable. A deleted one may come back, and the leader then has it deleted again.
+/// Whether the block is too large for a pack, and gets a file of its own. The tests delete no such block, because the
+/// DataServer does not flush that deletion: if the file comes back, the leader has it deleted again.
 fn is_large(block: u64) -> bool {
     block.is_multiple_of(BLOCKS)
 }
@@ -59,15 +59,7 @@ async fn a_data_server_loses_no_acknowledged_small_block() {
             0
         };
         machine.kill_before_call(calls);
-        let mut process = start(&meta, &data_dir, &environment);
-        let up = until("it beats or has ended", EVENTUALLY, async || {
-            let ended = process.try_wait().unwrap().map(|_| None);
-            ended.or_else(|| {
-                meta.last_heartbeat("ds")
-                    .map(|beat| Some(peer(&beat.data_server_addr)))
-            })
-        })
-        .await;
+        let (mut process, up) = start(&meta, &data_dir, &environment).await;
         if let Some(peer) = up
             && compare(&peer, &possible).await
         {
@@ -101,9 +93,59 @@ async fn a_data_server_loses_no_acknowledged_small_block() {
     assert!(written > 10, "only {written} blocks were written");
 }
 
-fn start(meta: &MetaServer, data_dir: &Path, environment: &[(&str, std::path::PathBuf)]) -> Running {
+/// The first write of a block creates names. The DataServer is killed before each step of it, and the power fails after
+/// the restart.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_a_killed_data_server_left_behind_is_flushed_before_it_counts() {
+    let dir = tempfile::tempdir().unwrap();
+    let (library, meta) = (machine::compile(dir.path()), MetaServer::start());
+    for block in [1, BLOCKS] {
+        let data = data(block, 1);
+        let store = async |peer: &Peer| {
+            write(peer, declared(block, &[], &data), &data)
+                .await
+                .is_ok_and(|answer| answer.success)
+        };
+        for calls in 1.. {
+            assert!(calls < 100, "the write never succeeds");
+            let data_dir = dir.path().join(format!("{block}-{calls}"));
+            fs::create_dir(&data_dir).unwrap();
+            let (mut machine, environment) =
+                Machine::new(&library, &data_dir, &data_dir.with_extension("orders"));
+            let started = async || {
+                let (process, up) = start(&meta, &data_dir, &environment).await;
+                (process, up.unwrap())
+            };
+            let (process, peer) = started().await;
+            machine.kill_before_call(calls);
+            if store(&peer).await {
+                break;
+            }
+            drop(process);
+            machine.process_ended();
+            machine.kill_before_call(0);
+
+            let (process, peer) = started().await;
+            assert!(read(&peer, block).await.is_ok() || store(&peer).await);
+            drop(process);
+            machine.process_ended();
+            machine.lose_power(Unflushed::Lost, &mut StdRng::seed_from_u64(1));
+
+            let (_process, peer) = started().await;
+            let is_kept = read(&peer, block).await.is_ok_and(|found| found == data);
+            assert!(is_kept, "block {block} is lost after a kill before call {calls}");
+        }
+    }
+}
+
+/// Returns the process, and a client for it unless it was killed during its start.
+async fn start(
+    meta: &MetaServer,
+    data_dir: &Path,
+    environment: &[(&str, std::path::PathBuf)],
+) -> (Running, Option<Peer>) {
     meta.state().heartbeats.clear();
-    Command::new(program("dataserver"))
+    let mut process = Command::new(program("dataserver"))
         .args([
             "--port",
             "0",
@@ -121,7 +163,16 @@ fn start(meta: &MetaServer, data_dir: &Path, environment: &[(&str, std::path::Pa
         .stderr(Stdio::null())
         .spawn()
         .map(Running)
-        .unwrap()
+        .unwrap();
+    let up = until("it beats or has ended", EVENTUALLY, async || {
+        let ended = process.try_wait().unwrap().map(|_| None);
+        ended.or_else(|| {
+            meta.last_heartbeat("ds")
+                .map(|beat| Some(peer(&beat.data_server_addr)))
+        })
+    })
+    .await;
+    (process, up)
 }
 
 /// Compares all blocks with what they may be. Returns false if the DataServer was killed meanwhile.
@@ -138,9 +189,7 @@ async fn compare(peer: &Peer, possible: &Possible) -> bool {
             .iter()
             .find(|seed| seed.map(|seed| data(block, seed)) == found);
         let seed = *seed.unwrap_or_else(|| panic!("block {block} is none of {seeds:?}"));
-        if !is_large(block) {
-            possible.lock().unwrap().insert(block, vec![seed]);
-        }
+        possible.lock().unwrap().insert(block, vec![seed]);
     }
     true
 }

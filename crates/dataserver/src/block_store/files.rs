@@ -44,8 +44,9 @@ impl Inner {
             log_unknown_file,
         )?;
         drop(index);
-        // A good block has replaced a damaged one, and a crash prevented the removal of the damaged file.
         if self.disk.failure().is_none() {
+            self.layout.flush_folders()?;
+            // A good block has replaced a damaged one, and a crash prevented the removal of the damaged file.
             for block in twice {
                 remove(&self.layout.file(block, Kind::Corrupt))?;
             }

@@ -6,6 +6,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use minfs_daemon::durable;
 use minfs_proto::ids::BlockId;
@@ -84,6 +85,23 @@ impl Layout {
             Kind::Corrupt => "corrupt",
         };
         self.folder(block).join(format!("{block}.{ending}"))
+    }
+
+    /// Makes the names of all block files durable. A killed process may have left names that it has not flushed, and the
+    /// next process counts those blocks as stored.
+    pub fn flush_folders(&self) -> io::Result<()> {
+        // There can be 65,536 directories. The kernel itself writes a changed one back after about 30 s.
+        const WRITTEN_BACK: Duration = Duration::from_secs(600);
+        for outer in entries(&self.blocks)? {
+            for folder in entries(&outer?.path())? {
+                let folder = folder?;
+                let metadata = folder.metadata()?;
+                if metadata.is_dir() && metadata.modified()?.elapsed().unwrap_or_default() < WRITTEN_BACK {
+                    durable::sync_dir(&folder.path())?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Calls `on_block` for every block file with the right path, and `on_unknown` for all other files. Skips

@@ -182,6 +182,8 @@ impl Packs {
         let is_writable = disk.failure().is_none();
         if last > 0 && is_writable {
             Layout::new(dir).exclude_former_releases()?;
+            // A killed process may have created or removed a pack without flushing the directory.
+            minfs_daemon::durable::sync_dir(&folder)?;
         }
         for number in &numbers {
             let Some((pack, contents)) = read(&folder, *number)? else {
