@@ -45,7 +45,7 @@ wordings! {
         WriteNotOpen: no_staged_write(inode, block, path) =
             "no staged write of inode {inode} begins with block {block}: {path}";
         StaleHandle: unexpected_inode(path) = "the name stands for another file than expected: {path}";
-        StaleHandle: unexpected_size(path) = "somebody else has written the file meanwhile: {path}";
+        StaleHandle: written_meanwhile(path) = "somebody else has written the file meanwhile: {path}";
         StaleHandle: lock_revoked(path) = "its lock was taken away with the right to it: {path}";
         StaleHandle: stale_handle(inode, path) = "inode {inode} is gone, last seen at {path}";
     }

@@ -72,6 +72,8 @@ impl State {
             // Programs that lock a file share it on purpose.
             if self.has_locked.is_some() {
                 self.saves.expect_any_size();
+            } else if !patch.appends {
+                patch.write.seen_mtime_ms = Some(self.node.mtime_ms);
             }
             self.saves.follow_document(patch, self.node.size, Instant::now());
         }

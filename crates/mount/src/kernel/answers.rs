@@ -14,7 +14,7 @@ use crate::file::has;
 use crate::inodes::ChildName;
 use crate::requests::Requests;
 
-/// The generation of every file, because inode numbers are never reused. Only a restored directory can have another one.
+/// The kernel tells apart two uses of one inode number by their generations. A file's number is never used again.
 pub(super) const GENERATION: Generation = Generation(0);
 
 pub(super) fn done(reply: ReplyEmpty, (): ()) {

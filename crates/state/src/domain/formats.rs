@@ -173,8 +173,8 @@ pub const WITH_AUTHORS: u32 = 17;
 /// Neither an empty version of a file nor the synced part of a save thins out the content before it, and the history
 /// records that a mount has removed a directory.
 pub const WITH_UNDO_OF_STEPS: u32 = 17;
-/// A write can require the size of its file.
-pub const WITH_EXPECTED_SIZES: u32 = 17;
+/// A write can require that nobody else has saved its file meanwhile.
+pub const WITH_GUARDED_SAVES: u32 = 17;
 /// An access key has a label, and the time of its last use.
 pub const WITH_KEY_LABELS: u32 = 17;
 /// A version or a delete marker can record its id and its time at another S3 server.

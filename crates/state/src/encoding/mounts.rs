@@ -323,6 +323,7 @@ pub(super) fn write_to_proto(write: &Write) -> v1::Write {
         block_checksums: write.block_checksums.clone(),
         content_crc32c: write.content_crc32c,
         expected_size: write.expected_size,
+        seen_mtime_ms: write.seen_mtime_ms,
     }
 }
 
@@ -381,6 +382,7 @@ pub(super) fn write_from_proto(write: v1::Write) -> Result<Write, DecodeError> {
         block_checksums: write.block_checksums,
         content_crc32c: write.content_crc32c,
         expected_size: write.expected_size,
+        seen_mtime_ms: write.seen_mtime_ms,
     };
     match write.inline_bytes() {
         ..=MAX_INLINE_BYTES => Ok(write),

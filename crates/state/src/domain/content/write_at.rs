@@ -54,9 +54,9 @@ use crate::domain::command::{AllocationPlan, Applied, Handle, Outcome, Refusal, 
 use crate::domain::formats::WITH_STEADY_WRITES;
 use crate::domain::history::past::ChangeContext;
 use crate::domain::names::carry::{Operation, carry, remove};
-use crate::domain::names::inodes::{ResolvedHandle, Revision, resolve, revise};
+use crate::domain::names::inodes::{ResolvedHandle, Revision, is_writer, resolve, revise};
 use crate::domain::state::{
-    Checksums, EntryKind, OpenWrite, Piece, Right, Stamp, Totals, UsedRun, WriteState,
+    Checksums, Entry, EntryKind, OpenWrite, Piece, Right, Stamp, Totals, UsedRun, WriteState,
 };
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::buckets::versioning_at;
@@ -157,8 +157,8 @@ fn write_or_refuse<T: Tables>(
         Stamp::PRESENT
     )?);
     let (old, now) = (&found.entry, context.now_ms);
-    if write.expected_size.is_some_and(|size| size != old.size) {
-        return Ok(Err(refusals::unexpected_size(target).into()));
+    if write.expected_size.is_some_and(|size| size != old.size) || is_overtaken(context, write, old) {
+        return Ok(Err(refusals::written_meanwhile(target).into()));
     }
     let factor = replication::inherited(tables, old)?;
     let plan = &AllocationPlan {
@@ -240,6 +240,21 @@ fn write_or_refuse<T: Tables>(
         size,
         replaced,
     }))
+}
+
+/// Returns whether an outage has delayed `write`, and somebody else has written the file meanwhile. Writes that arrive
+/// promptly may interleave, as they do on a local disk.
+fn is_overtaken(context: ChangeContext<'_>, write: &Write, file: &Entry) -> bool {
+    const LATE_MS: i64 = 10_000;
+    let Some(seen) = write.seen_mtime_ms else {
+        return false;
+    };
+    let made = context.time.ms;
+    // A rename makes the entry forget its writer, but keeps the mtime. The writer's earlier commits have these times.
+    let known_mtimes = seen..=made.max(seen);
+    context.now_ms.saturating_sub(made) > LATE_MS
+        && !is_writer(context, file)
+        && !known_mtimes.contains(&file.mtime_ms)
 }
 
 /// Resolves a handle, and refuses anything that is not a regular file.
