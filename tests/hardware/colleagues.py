@@ -150,9 +150,10 @@ def test_undo_brings_back_the_previous_content():
 def test_a_laptop_leaves_and_returns():
     with office():
         anna, bert = Laptop("anna"), Laptop("bert")
-        script = "for n in $(seq 30); do echo $n >projects/$n; done; exec 3>projects/open 4>projects/2 5<>projects/3 6<>projects/4; echo begun; read; "
-        script += "exec /usr/bin/python3 -c 'import os; text = os.read(0, 99); [os.write(f, text) for f in range(3, 7)]; os.read(0, 1)'"
-        writer = subprocess.Popen(anna.words(script), stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        script = "for n in $(seq 30); do echo $n >projects/$n; done; exec 3>projects/open 4>projects/2 5<>projects/3 6<>projects/4 7<>projects/5; echo begun; read; "
+        script += "exec /usr/bin/python3 -c 'import os; text = os.read(0, 99); [os.write(f, text) for f in range(3, 8)]; "
+        script += "os.read(0, 1); os.ftruncate(5, len(text))'"
+        writer = subprocess.Popen(anna.words(script), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
         writer.stdout.readline()
         anna.is_in_the_office(False)
         writer.stdin.write(b"\nwritten at home")
@@ -160,7 +161,7 @@ def test_a_laptop_leaves_and_returns():
         anna("timeout 5 df ~/projects")
         assert len(run("minfs ls /projects").split()) == 31
         run("minfs put - /projects/2", input=b"a colleague's newer save")
-        bert("echo saved in place by a colleague 1<>projects/3; mv projects/4 projects/renamed; sync projects")
+        bert("echo saved in place by a colleague 1<>projects/3; mv projects/4 projects/renamed; touch projects/5; sync projects")
         assert "Host is down" in anna("timeout 30 ls projects/.past", 2)
         listed = anna("timeout 3 ls -l ~; timeout 3 df ~/projects")
         assert "drwx------" in listed and "minfs:/projects" in listed and "ls:" not in listed, listed
@@ -172,12 +173,12 @@ def test_a_laptop_leaves_and_returns():
 
         anna.is_in_the_office(True)
         until("the mount has stored all", lambda: works(anna.words("sync projects")))
-        writer.communicate()
+        assert b"Stale file handle" in writer.communicate()[1]
         until("the other mount serves", lambda: works(anna.words("ls /mnt/minfs")))
         assert anna("cd /mnt/minfs/projects; cat 1 30 open") == "1\n30\nwritten at home"
         assert stored("/projects/2") == "a colleague's newer save"
         assert stored("/projects/3") == "saved in place by a colleague\n"
-        assert stored("/projects/renamed") == "written at home"
+        assert stored("/projects/renamed") == stored("/projects/5") == "written at home"
 
 
 def test_the_ca_bundle_outlasts_a_public_certificate():

@@ -25,12 +25,15 @@ pub(super) struct Saves {
     saved_to: Option<u64>,
     /// The offset at which the content of the last commit ended.
     last_end: Option<u64>,
+    /// Whether somebody else's save has come between the parts of this one. All further parts must fail, too.
+    pub(super) is_overtaken: bool,
 }
 
 impl Saves {
     /// Notes that a program has opened the file for writing.
     pub(super) fn note_opened(&mut self, is_created: bool) {
         self.amends = is_created;
+        self.is_overtaken = false;
         self.saved_to = is_created.then_some(0);
     }
 
@@ -51,6 +54,7 @@ impl Saves {
         self.last_end = last.map(|(offset, data)| offset + data.len() as u64);
         if patch.write.truncate == Some(0) {
             self.written = None;
+            self.is_overtaken = false;
             self.saved_to = Some(patch.write.extend_to);
             return;
         }

@@ -65,6 +65,11 @@ fn without_panic<T>(work: impl Future<Output = Result<T>>) -> impl Future<Output
         .map(|ended| ended.unwrap_or(Err(Errno::EIO)))
 }
 
+/// Returns whether `patch` must not land on somebody else's newer save.
+fn is_guarded(patch: &Patch) -> bool {
+    patch.write.seen_version.is_some()
+}
+
 impl State {
     fn address_patch(&mut self, fs: &Fs, patch: &mut Patch) {
         // Other mounts also serve databases and logs, whose commits would fill a bucket with versions.
@@ -73,7 +78,7 @@ impl State {
             if self.has_locked.is_some() {
                 self.saves.expect_any_size();
             } else if !patch.appends {
-                patch.write.seen_mtime_ms = Some(self.node.mtime_ms);
+                patch.write.seen_version = Some(self.node.version);
             }
             self.saves.follow_document(patch, self.node.size, Instant::now());
         }
@@ -284,8 +289,10 @@ impl File {
         let _gate = self.gate.write().await;
         let sent = Instant::now();
         let changing = fs.leases.changing(vec![self.number]);
+        let is_overtaken = is_guarded(&patch) && self.state().saves.is_overtaken;
         let written = match (turn, staged) {
             (Turn::Cancel, _) => Err(Errno::ECANCELED),
+            (Turn::Send, _) if is_overtaken => Err(Errno::ESTALE),
             (Turn::Send, Err(errno)) => Err(errno),
             (Turn::Send, Ok(staged)) => {
                 without_panic(fs.transfers.commit_patch(&session, &patch, staged).map_err(errno)).await
@@ -324,6 +331,7 @@ impl File {
             Err(errno) => {
                 fs.notices.drop_attributes(self.number);
                 state.saves.expect_any_size();
+                state.saves.is_overtaken |= errno == Errno::ESTALE && is_guarded(patch);
                 state.forget_content();
                 if is_new_loss {
                     let why = std::io::Error::from_raw_os_error(errno.code());

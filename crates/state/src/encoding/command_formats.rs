@@ -129,7 +129,7 @@ fn format_of_client_op(op: &ClientOp) -> u32 {
             WITH_BLOCK_CHECKSUMS
         }
         ClientOp::DeleteObject { imported, .. } if !imported.is_empty() => WITH_IMPORTS,
-        ClientOp::Write(write) if write.expected_size.is_some() || write.seen_mtime_ms.is_some() => {
+        ClientOp::Write(write) if write.expected_size.is_some() || write.seen_version.is_some() => {
             WITH_GUARDED_SAVES
         }
         ClientOp::Write(write) if write.clears_setuid => WITH_SETUID_CLEARING,
@@ -244,7 +244,7 @@ pub fn drop_newer_fields(command: &mut Command, format: u32) {
         match op {
             ClientOp::Write(write) => {
                 write.expected_size.take_if(|_| format < WITH_GUARDED_SAVES);
-                write.seen_mtime_ms.take_if(|_| format < WITH_GUARDED_SAVES);
+                write.seen_version.take_if(|_| format < WITH_GUARDED_SAVES);
                 write.is_same_save &= format >= WITH_INTERIM_VERSIONS;
                 write.clears_setuid &= format >= WITH_SETUID_CLEARING;
             }

@@ -20,7 +20,7 @@ use super::{
 use crate::domain::command::{
     ClientOp, Expected, Handle, LockAction, MountOp, NewKind, SessionGroup, Source, Write, WriteRange,
 };
-use crate::domain::state::{Lock, SessionId, Special, Time};
+use crate::domain::state::{Lock, SessionId, Special, Stamp, Time};
 
 /// The largest offset and size in a file.
 const MAX_OFFSET: u64 = i64::MAX as u64;
@@ -323,7 +323,7 @@ pub(super) fn write_to_proto(write: &Write) -> v1::Write {
         block_checksums: write.block_checksums.clone(),
         content_crc32c: write.content_crc32c,
         expected_size: write.expected_size,
-        seen_mtime_ms: write.seen_mtime_ms,
+        seen_version: write.seen_version.map(|seen| seen.0),
     }
 }
 
@@ -382,7 +382,7 @@ pub(super) fn write_from_proto(write: v1::Write) -> Result<Write, DecodeError> {
         block_checksums: write.block_checksums,
         content_crc32c: write.content_crc32c,
         expected_size: write.expected_size,
-        seen_mtime_ms: write.seen_mtime_ms,
+        seen_version: write.seen_version.map(Stamp),
     };
     match write.inline_bytes() {
         ..=MAX_INLINE_BYTES => Ok(write),

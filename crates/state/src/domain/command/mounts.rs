@@ -194,8 +194,8 @@ pub struct Write {
     pub content_crc32c: Option<u32>,
     /// A precondition: the size of the file in bytes.
     pub expected_size: Option<u64>,
-    /// The mtime that the writer has last seen. If it is set, a late write must not land on somebody else's newer content.
-    pub seen_mtime_ms: Option<i64>,
+    /// The version that the writer has last seen. If it is set, a late write must not land on somebody else's newer content.
+    pub seen_version: Option<Stamp>,
     /// The placement for the ranges whose content is in the command. The leader sets this field.
     pub plan: Option<AllocationPlan>,
 }

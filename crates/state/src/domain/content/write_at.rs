@@ -54,7 +54,7 @@ use crate::domain::command::{AllocationPlan, Applied, Handle, Outcome, Refusal, 
 use crate::domain::formats::WITH_STEADY_WRITES;
 use crate::domain::history::past::ChangeContext;
 use crate::domain::names::carry::{Operation, carry, remove};
-use crate::domain::names::inodes::{ResolvedHandle, Revision, is_writer, resolve, revise};
+use crate::domain::names::inodes::{ResolvedHandle, Revision, resolve, revise};
 use crate::domain::state::{
     Checksums, Entry, EntryKind, OpenWrite, Piece, Right, Stamp, Totals, UsedRun, WriteState,
 };
@@ -242,19 +242,16 @@ fn write_or_refuse<T: Tables>(
     }))
 }
 
-/// Returns whether an outage has delayed `write`, and somebody else has written the file meanwhile. Writes that arrive
+/// Returns whether an outage has delayed `write`, and another mount has written the file meanwhile. Writes that arrive
 /// promptly may interleave, as they do on a local disk.
 fn is_overtaken(context: ChangeContext<'_>, write: &Write, file: &Entry) -> bool {
     const LATE_MS: i64 = 10_000;
-    let Some(seen) = write.seen_mtime_ms else {
-        return false;
-    };
-    let made = context.time.ms;
-    // A rename makes the entry forget its writer, but keeps the mtime. The writer's earlier commits have these times.
-    let known_mtimes = seen..=made.max(seen);
-    context.now_ms.saturating_sub(made) > LATE_MS
-        && !is_writer(context, file)
-        && !known_mtimes.contains(&file.mtime_ms)
+    let is_late = context.now_ms.saturating_sub(context.time.ms) > LATE_MS;
+    let has_other_writer = file
+        .origin
+        .writer
+        .is_some_and(|writer| Some(writer.session) != context.session);
+    is_late && has_other_writer && write.seen_version.is_some_and(|seen| file.stored() > seen)
 }
 
 /// Resolves a handle, and refuses anything that is not a regular file.

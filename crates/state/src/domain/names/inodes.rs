@@ -308,7 +308,7 @@ pub(crate) fn spread<T: Tables>(
     Ok(())
 }
 
-pub(crate) fn is_writer(context: ChangeContext<'_>, entry: &Entry) -> bool {
+fn is_writer(context: ChangeContext<'_>, entry: &Entry) -> bool {
     (entry.origin.writer).is_some_and(|writer| Some(writer.session) == context.session)
 }
 

@@ -227,7 +227,7 @@ fn empty_write(file: Handle) -> Write {
         block_checksums: Vec::new(),
         content_crc32c: None,
         expected_size: None,
-        seen_mtime_ms: None,
+        seen_version: None,
     }
 }
 

@@ -106,7 +106,7 @@ fn the_commands_of_patched_blocks_do_not_change() {
         block_checksums: Vec::new(),
         content_crc32c: None,
         expected_size: None,
-        seen_mtime_ms: None,
+        seen_version: None,
     };
     // 1 file, 2 truncate, 3 ranges { 1 offset, 2 content, 3 staged, 4 zeros, 5 shared }, 4 extend_to, 5 amends, 6 compacts,
     // 7 expected, 8 plan
