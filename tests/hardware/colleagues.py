@@ -172,8 +172,9 @@ def test_a_laptop_leaves_and_returns():
         assert "Host is down" in anna("timeout 3 ls -l /mnt; timeout 3 ls /mnt/minfs", 2)
 
         anna.is_in_the_office(True)
-        until("the mount has stored all", lambda: works(anna.words("sync projects")))
-        assert b"Stale file handle" in writer.communicate()[1]
+        until("the mount has stored all, and answers again", lambda: works(anna.words("sync projects && ls projects/.past")))
+        said = writer.communicate()[1]
+        assert b"Stale file handle" in said, said
         until("the other mount serves", lambda: works(anna.words("ls /mnt/minfs")))
         assert anna("cd /mnt/minfs/projects; cat 1 30 open") == "1\n30\nwritten at home"
         assert stored("/projects/2") == "a colleague's newer save"
