@@ -238,6 +238,8 @@ async fn serve_single(
         restore.make_state(&dir, &settings).await?;
     }
     let mut meta_server = MetaServer::start(settings.clone(), true).await?;
+    // Clients can store files before the server is ready, and a signal can end it at any point until then.
+    Reserve::of(&dir.path).refill()?;
     let client = Client::connect(Source::servers(address)?, Options::default()).await?;
     let servers = Servers {
         client: &client,
@@ -251,7 +253,6 @@ async fn serve_single(
         started = start_data_server(&dir, &servers, arguments.tuning) => started?,
     };
     dir.record_parts()?;
-    Reserve::of(&dir.path).refill()?;
     if let Some(restore) = restore {
         restore.fill(&dir, &client).await?;
     }

@@ -67,25 +67,25 @@ impl Reserve {
         FreeSpace::of(&self.disk).map(|disk| (disk.bytes, disk.size))
     }
 
-    /// Releases reserved inodes if the disk is short of them, but keeps at least `kept`. Refills the reserve if the
-    /// disk has plenty. Returns whether few inodes are free.
-    fn adjust_inodes(&self, kept: u64) -> io::Result<bool> {
-        let (free, dir) = (
-            FreeSpace::of(&self.disk)?.inodes,
-            self.file.with_file_name("inodes"),
-        );
-        let files = (0..INODES).map(|number| dir.join(number.to_string()));
+    /// The empty files that hold the reserved inodes.
+    fn inode_files(&self) -> impl DoubleEndedIterator<Item = PathBuf> {
+        let dir = self.file.with_file_name("inodes");
+        (0..INODES).map(move |number| dir.join(number.to_string()))
+    }
+
+    /// Releases reserved inodes if the disk is short of them, but keeps at least `kept`. Returns
+    /// whether few inodes are free.
+    fn release_inodes(&self, kept: u64) -> io::Result<bool> {
+        let free = FreeSpace::of(&self.disk)?.inodes;
         if free < START_INODES {
             // Wait briefly, because a program that is still creating files would use up the released inodes too.
             std::thread::sleep(INTERVAL.1);
-            let released = files
+            let released = self
+                .inode_files()
                 .rev()
                 .take((INODES - kept) as usize)
                 .filter(|file| fs::remove_file(file).is_ok());
             released.take((NEEDED_INODES - 1 - free) as usize).for_each(drop);
-        } else if (3 * INODES..u64::MAX).contains(&free) && !dir.join((INODES - 1).to_string()).exists() {
-            let _ = fs::create_dir(&dir);
-            files.for_each(|file| drop(File::create(file)));
         }
         Ok(free < 1024)
     }
@@ -100,7 +100,7 @@ impl Reserve {
     /// # Errors
     /// Fails if the disk is full and the reserve is used up.
     pub fn make_room(&self) -> io::Result<()> {
-        self.adjust_inodes(0)?;
+        self.release_inodes(0)?;
         self.release()?;
         // A disk without a MetaServer may start even when it is full, because reading and deleting blocks needs no
         // space.
@@ -131,9 +131,18 @@ impl Reserve {
         released.map_err(|error| durable::with_path(&self.file, &error))
     }
 
-    /// Grows the reserve file back to its full size, if enough disk space remains free afterwards.
+    /// Grows the reserve back to its full size, if enough space and inodes remain free afterwards.
     pub fn refill(&self) -> io::Result<()> {
-        let (free, size) = self.space()?;
+        let FreeSpace {
+            bytes: free,
+            size,
+            inodes,
+        } = FreeSpace::of(&self.disk)?;
+        let lacks_inodes = self.inode_files().next_back().is_some_and(|last| !last.exists());
+        if lacks_inodes && (3 * INODES..u64::MAX).contains(&inodes) {
+            let _ = fs::create_dir(self.file.with_file_name("inodes"));
+            self.inode_files().for_each(|file| drop(File::create(file)));
+        }
         let wanted = RESERVE.min(size / RESERVE_SHARE);
         // Count the allocated blocks instead of the length, because a copied reserve file may be sparse.
         let held = fs::metadata(&self.file).map_or(0, |file| file.blocks() * 512);
@@ -151,7 +160,7 @@ impl Reserve {
     /// Shrinks or refills the reserve, depending on the free space. Returns the time until the next check.
     fn adjust(&self) -> io::Result<Duration> {
         // Keep some inodes back for the next start, in case another program consumes every inode that is released.
-        let ((free, _), has_few_inodes) = (self.space()?, self.adjust_inodes(2 * NEEDED_INODES)?);
+        let ((free, _), has_few_inodes) = (self.space()?, self.release_inodes(2 * NEEDED_INODES)?);
         if free >= STEP / 2 {
             self.refill()?;
             return Ok(if free < NEARLY_FULL || has_few_inodes {

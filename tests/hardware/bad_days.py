@@ -92,6 +92,8 @@ def test_a_disk_without_inodes_is_full():
     disk("small", "size=300m,nr_inodes=500")
     os.mkdir("mnt")
     process = server("small/data", "--mount mnt")
+    reserved, served = (os.stat(f"small/data/{name}").st_mtime_ns for name in ("meta/raft/inodes", "blocks/lock"))
+    assert reserved <= served, "a server that is stopped right after its first write has no reserve"
     put("/file", 300_000)
 
     def fill(name):
