@@ -12,7 +12,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 case "${1:-}" in
 '') ;;
---quick) export MINFS_BENCH_MANY=300 MINFS_BENCH_SECURED=0 MINFS_BENCH_ROUNDS=0 MINFS_BENCH_BALANCED=0 ;;
+--quick) export MINFS_BENCH_MANY=300 MINFS_BENCH_SECURED=0 MINFS_BENCH_ROUNDS=0 ;;
 *) sed -n '2,/^set/s/^# \{0,1\}//p' "${BASH_SOURCE[0]}" | sed '$d'; exit 2 ;;
 esac
 

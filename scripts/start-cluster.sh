@@ -182,7 +182,7 @@ start_etcd() {
 free_port() {
     local port _
     for _ in {1..200}; do
-        port=$((20000 + RANDOM % 10000))
+        port=$((32000 + RANDOM % 700))
         if [[ "$port" != "${1:-}" ]] && ! in_use "$port"; then
             printf '%s' "$port"
             return

@@ -21,7 +21,8 @@ struct Scripts {
 impl Scripts {
     fn new() -> Self {
         let free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-        let base = (21_000..28_000)
+        // Other tests, which run at the same time, and the private etcd take ports above 12,000.
+        let base = (3000..3900)
             .step_by(7)
             .map(|port| port + (std::process::id() % 7) as u16)
             .find(|base| {

@@ -7,7 +7,6 @@
 //! - The memory that a DataServer uses during these transfers.
 //! - The time until all blocks have three replicas again after a DataServer is lost. `benches/reports` measures
 //!   the repair of many small blocks.
-//! - How much a client is slowed down while two new DataServers are filled.
 //! - Files (`transfers`) written and read per second, compared with SeaweedFS.
 //! - S3 objects and byte ranges transferred per second, compared with MinIO (`minio`).
 //!
@@ -17,7 +16,6 @@
 //! These environment variables size the measurements; the defaults are in parentheses. A size of 0 skips a measurement.
 //!
 //! - `MINFS_BENCH_MIB` (400): the size of the transferred file in MiB.
-//! - `MINFS_BENCH_BALANCED` (2,048): the MiB of files that are stored when the new DataServers join.
 //! - `MINFS_BENCH_MANY` (3,000): the number of files that are written and read.
 //! - `MINFS_BENCH_SECURED` (3,000): the number of files for comparing a secured cluster with an open cluster.
 //! - `MINFS_BENCH_RANGES` (3,000): the number of range requests per round in the comparison with MinIO.
@@ -40,7 +38,6 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use minfs_client::files::{Content, Files, TransferOptions};
 use support::blocks::{DataServers, content};
 use support::cluster::{Cluster, Setup};
 use support::minfs::{done, ended, minfs};
@@ -102,88 +99,6 @@ async fn measure() {
     let (mib, rounds) = (setting("MINFS_BENCH_MIB", 400), setting("MINFS_BENCH_ROUNDS", 5));
     if rounds > 0 {
         large_files(mib, rounds).await;
-    }
-    let balanced = setting("MINFS_BENCH_BALANCED", 2048);
-    if balanced > 0 {
-        balance(balanced).await;
-    }
-}
-
-/// Fills two new DataServers, while a client writes and reads small files one after the other.
-async fn balance(mib: usize) {
-    let setup = Setup {
-        scheduler: "{ fsck_interval: 10s }",
-        // As by default.
-        rebalances: true,
-        ..Setup::default()
-    };
-    let cluster = Cluster::formed(setup).await;
-    let mut data = DataServers::new(cluster.servers(), 5);
-    (0..3).for_each(|n| data.start(n));
-    let client = cluster.any_client().await;
-    data.alive(&client, 3).await;
-    let local = tempfile::tempdir().unwrap();
-    let file = local.path().join("file");
-    fs::write(&file, content(1, 64 * MIB)).unwrap();
-    for n in 0..mib / 64 {
-        let path = format!("/large-{n}");
-        done(&cluster.servers(), &["put", file.to_str().unwrap(), &path]);
-    }
-    let files = Files::new(client.clone(), TransferOptions::default());
-    let moving = async || client.upkeep().await.unwrap().relocations;
-    println!("one client writes and reads files of 64 KiB; {mib} MiB in three DataServers:");
-    small_transfers("nothing else happens", &files, async || Duration::from_secs(60)).await;
-    (3..5).for_each(|n| data.start(n));
-    until("balancing begins", Duration::from_secs(60), async || {
-        (moving().await > 0).then_some(())
-    })
-    .await;
-    let begun = Instant::now();
-    let goes_on = async || match moving().await {
-        0 => Duration::ZERO,
-        _ => Duration::MAX,
-    };
-    small_transfers("two new DataServers are filled", &files, goes_on).await;
-    let held: Vec<usize> = (0..5).map(|n| data.blocks(n).len()).collect();
-    println!(
-        "  balanced in {:?}; blocks on each DataServer: {held:?}",
-        begun.elapsed()
-    );
-    small_transfers("nothing else happens", &files, async || Duration::from_secs(60)).await;
-}
-
-/// Writes and reads files until `lasts` returns less than the time since the beginning. Prints the latencies.
-async fn small_transfers(when: &str, files: &Files, lasts: impl AsyncFn() -> Duration) {
-    let bytes = content(2, 64 << 10);
-    let (begun, mut took) = (Instant::now(), [vec![], vec![]]);
-    while begun.elapsed() < lasts().await {
-        for n in 0..100 {
-            let path = format!("/small-{n}");
-            let source = Content::new(
-                Box::new(std::io::Cursor::new(bytes.clone())),
-                Some(bytes.len() as u64),
-                "bytes",
-            );
-            let start = Instant::now();
-            files.put(source, &path, &|_| ()).await.unwrap();
-            took[0].push(start.elapsed());
-            let start = Instant::now();
-            files
-                .read_to(&path, std::io::sink(), Path::new("nowhere"), &|_| ())
-                .await
-                .unwrap();
-            took[1].push(start.elapsed());
-        }
-    }
-    for (what, took) in ["write", "read"].iter().zip(&mut took) {
-        took.sort_unstable();
-        let at = |share: usize| took[took.len() * share / 1000].as_secs_f64() * 1000.0;
-        println!(
-            "  {what:5}  p50 {:6.2} ms  p99 {:6.2} ms  p99.9 {:6.2} ms  {when}",
-            at(500),
-            at(990),
-            at(999)
-        );
     }
 }
 

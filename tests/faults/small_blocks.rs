@@ -98,7 +98,8 @@ async fn a_data_server_loses_no_acknowledged_small_block() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_killed_data_server_left_behind_is_flushed_before_it_counts() {
     let dir = tempfile::tempdir().unwrap();
-    let (library, meta) = (machine::compile(dir.path()), MetaServer::start());
+    let library = machine::compile(dir.path());
+    let meta = MetaServer::start();
     for block in [1, BLOCKS] {
         let data = data(block, 1);
         let store = async |peer: &Peer| {

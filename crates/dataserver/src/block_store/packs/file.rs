@@ -51,6 +51,14 @@ pub(super) struct Contents {
     pub damaged: Vec<BlockId>,
 }
 
+impl Contents {
+    /// Returns whether torn or unreadable records lie between the listed ones.
+    pub fn has_gaps(&self) -> bool {
+        let listed: u64 = self.heads.iter().map(|head| u64::from(head.size())).sum();
+        u64::from(HEADER) + listed != u64::from(self.end)
+    }
+}
+
 /// The path of a pack.
 pub(super) fn path(folder: &Path, number: u32) -> PathBuf {
     folder.join(format!("{number}.pack"))

@@ -207,7 +207,9 @@ impl Packs {
                 log::warn!("a pack could not be completed after a crash: {e}");
                 continue;
             }
-            newest = Some(active);
+            // A torn record is recognized only while it is in the pack's last group. Behind a newer group, the next
+            // recovery would take it for a damaged block that replaces the acknowledged one.
+            newest = (!contents.has_gaps()).then_some(active);
         }
         let queue = Arc::<Queue>::default();
         let committer = Committer {

@@ -154,6 +154,23 @@ fn a_damaged_record_does_not_hide_later_ones() {
 }
 
 #[test]
+fn a_torn_record_does_not_replace_the_block_after_a_second_crash() {
+    let dir = TempDir::new().unwrap();
+    let store = open(&dir);
+    put(&store, 1, b"acknowledged");
+    let group = [1, 2].map(|id| (BlockId(id), vec![bytes(1000, 1).into()]));
+    wait(store.put_unchecked(group.to_vec()));
+    for clean_restarts in 0..2 {
+        let torn = crashed(&dir);
+        flip(&pack(&torn, 1), contents(&dir, 1).heads[1].offset as usize + 500);
+        (0..clean_restarts).for_each(|_| open(&torn).close());
+        let store = open(&torn);
+        put(&store, 3, b"later");
+        assert_eq!(get(&open(&crashed(&torn)), 1).unwrap(), b"acknowledged");
+    }
+}
+
+#[test]
 fn after_a_failed_flush_a_new_pack_goes_on() {
     let dir = TempDir::new().unwrap();
     let store = open(&dir);

@@ -83,7 +83,6 @@ impl Comparison<'_> {
     fn assert_entry(&self, entry: &Entry, node: &Node, path: &str) {
         let mut expected = node.entry_beside(entry);
         let mut entry = entry.clone();
-        expected.origin = entry.origin;
         match &mut expected.kind {
             _ if self.at != Stamp::PRESENT => entry = entry.without_open_writes(),
             EntryKind::File { open, .. } => {

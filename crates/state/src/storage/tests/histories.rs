@@ -303,6 +303,16 @@ fn after_random_histories_every_moment_is_as_in_the_model() {
 }
 
 #[test]
+fn a_renamed_and_deleted_directory_is_restored_under_its_first_name() {
+    let mut player = Player::play(&[], false);
+    let renamed = rename("/a", "/b", Replace::No);
+    for op in [mkdir("/a"), renamed, remove("/b", true), restore("/a", "/a")] {
+        player.command(None, caller(None), op);
+    }
+    assert_eq!(player.seen["Restore, complete: true"], 1);
+}
+
+#[test]
 fn a_user_has_her_rights_in_a_directory_that_the_same_group_has_made() {
     let mut player = Player::play(&[], false);
     let changes = group(true, [mkdir("/a"), join("/a/missing/file", &[])]);

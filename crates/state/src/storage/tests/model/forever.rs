@@ -144,7 +144,6 @@ impl Model {
             let node = tree.find(directory)?.folder()?.children.get(name)?;
             let shown = Entry {
                 since: entry.since,
-                origin: entry.origin,
                 ..node.entry_beside(entry)
             };
             (shown == *entry).then(|| (**node).clone())

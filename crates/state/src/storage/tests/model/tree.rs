@@ -100,9 +100,10 @@ impl Node {
         }
     }
 
-    /// [`Self::entry`] with the creation time of `real`. The model has none.
+    /// [`Self::entry`] with the creation time, author and origin of `real`. The model has none.
     pub fn entry_beside(&self, real: &Entry) -> Entry {
         let mut entry = self.entry();
+        entry.origin = real.origin;
         entry.attributes.created = real.attributes.created;
         entry.attributes.author.clone_from(&real.attributes.author);
         entry

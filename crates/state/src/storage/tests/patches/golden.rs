@@ -138,9 +138,23 @@ fn the_commands_of_patched_blocks_do_not_change() {
         wishes: Default::default(),
     }
     .into();
-    for (op, tag, bytes) in [(stage, b"\xda", of_stage), (plain(write), b"\xe2", of_write)] {
+    let guarded = Write {
+        expected_size: Some(7),
+        seen_version: Some(Stamp(8)),
+        ..write.clone()
+    };
+    // 13 expected_size, 15 seen_version
+    let of_guarded = joined(&[&of_write, b"\x68\x07\x79\x08\0\0\0\0\0\0\0"]);
+    for (op, format, tag, bytes) in [
+        (stage, 13, b"\xda", of_stage),
+        (plain(write), 13, b"\xe2", of_write),
+        (plain(guarded), 17, b"\xe2", of_guarded),
+    ] {
         let client = nested(0x2a, &[tag, &nested(0x01, &[&bytes])]);
-        let golden = joined(&[b"\x08\x0d", &nested(0x12, &[b"\x08\x01\x22\x04anna", &client])]);
+        let golden = joined(&[
+            &[0x08, format],
+            &nested(0x12, &[b"\x08\x01\x22\x04anna", &client]),
+        ]);
         let commands = [at(1, op)];
         assert_eq!(encoding::encode_batch(&commands), golden, "{BUMP}");
         assert_eq!(encoding::decode_batch(&golden).unwrap(), commands);
