@@ -97,6 +97,7 @@ for what in "$@"; do
     fuse)
         need fusermount3 fuse3
         need python3 python3
+        need faketime faketime
         need git git
         need curl curl
         ;;

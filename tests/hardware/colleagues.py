@@ -150,9 +150,11 @@ def test_undo_brings_back_the_previous_content():
 def test_a_laptop_leaves_and_returns():
     with office():
         anna, bert = Laptop("anna"), Laptop("bert")
-        script = "for n in $(seq 30); do echo $n >projects/$n; done; exec 3>projects/open 4>projects/2 5<>projects/3 6<>projects/4 7<>projects/5; echo begun; read; "
+        fast_clock = "LD_PRELOAD=$(ls /usr/lib/*/faketime/libfaketimeMT.so.1); export LD_PRELOAD FAKETIME=+300 FAKETIME_DONT_FAKE_MONOTONIC=1"
+        anna(f"fusermount3 -u projects; {fast_clock}; minfs mount --daemon -o personal /projects projects")
+        script = "for n in $(seq 30); do echo $n >projects/$n; done; exec 3>projects/open 4>projects/2 5<>projects/3 6<>projects/4 7<>projects/5; flock -s projects/3 true; echo begun; read; "
         script += "exec /usr/bin/python3 -c 'import os; text = os.read(0, 99); [os.write(f, text) for f in range(3, 8)]; "
-        script += "os.read(0, 1); os.ftruncate(5, len(text))'"
+        script += "os.read(0, 1); os.open(\"projects/3\", 2); os.ftruncate(5, len(text))'"
         writer = subprocess.Popen(anna.words(script), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
         writer.stdout.readline()
         anna.is_in_the_office(False)
@@ -180,6 +182,7 @@ def test_a_laptop_leaves_and_returns():
         assert stored("/projects/2") == "a colleague's newer save"
         assert stored("/projects/3") == "saved in place by a colleague\n"
         assert stored("/projects/renamed") == stored("/projects/5") == "written at home"
+        anna("echo saved anew | dd of=projects/3 conv=fsync")
 
 
 def test_the_ca_bundle_outlasts_a_public_certificate():

@@ -35,6 +35,8 @@ struct Loss {
     owner: Uid,
     /// The users to whom an `fsync` of this inode has reported the loss, each with the time of the first report.
     seen: Vec<(Uid, u64)>,
+    /// Whether the file was saved anew after a refused save. Descriptors that were opened since then have lost nothing.
+    is_superseded: bool,
 }
 
 impl Loss {
@@ -88,6 +90,7 @@ impl Losses {
                     at: self.clock,
                     owner,
                     seen: Vec::new(),
+                    is_superseded: false,
                 },
             );
         }
@@ -121,6 +124,12 @@ impl Losses {
             .and_modify(|above| above.extend(new));
     }
 
+    pub(crate) fn note_emptied(&mut self, number: u64) {
+        if let Some(loss) = self.last.get_mut(&number) {
+            loss.is_superseded = loss.errno == Errno::ESTALE;
+        }
+    }
+
     /// Returns the error if the file has lost writes after `time`, without clearing it. Used by `write` and `close`.
     pub(crate) fn since(&self, number: u64, time: u64) -> Option<Errno> {
         self.last
@@ -133,6 +142,9 @@ impl Losses {
     /// opened or last synced.
     pub(crate) fn sync(&mut self, number: u64, uid: Uid, time: u64) -> Option<Errno> {
         let loss = self.last.get_mut(&number)?;
+        if loss.is_superseded && loss.at <= time {
+            return None;
+        }
         if loss.seen_by(uid).is_none() {
             self.clock += 1;
             loss.seen.push((uid, self.clock));

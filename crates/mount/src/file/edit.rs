@@ -75,7 +75,11 @@ impl File {
             truncate: Some(size),
             ..Write::default()
         };
-        self.change(fs, pid, write).await
+        self.change(fs, pid, write).await?;
+        if size == 0 && fs.owners.is_personal() {
+            fs.losses().note_emptied(self.number);
+        }
+        Ok(())
     }
 }
 
@@ -83,7 +87,7 @@ impl OpenFile {
     /// Implements `fallocate`. The added range is a hole: it counts towards quotas, but reserves no space on
     /// DataServers.
     pub(crate) async fn allocate(&self, fs: &Arc<Fs>, pid: u32, range: Range<u64>, mode: i32) -> Result<()> {
-        self.check()?;
+        self.check_edit()?;
         let mode = FallocateFlags::from_bits(mode).ok_or(Errno::EOPNOTSUPP)?;
         let mut write = Write::default();
         if mode.intersects(FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_ZERO_RANGE) {
@@ -110,7 +114,7 @@ impl OpenFile {
         source: &OpenFile,
         range: Range<u64>,
     ) -> Result<u64> {
-        self.check().and(source.check())?;
+        self.check_edit().and(source.check())?;
         source.file.flush(fs).await;
         source.file.refresh(fs, Duration::ZERO).await?;
         let size = source.file.node().size;

@@ -135,6 +135,8 @@ pub(crate) struct OpenFile {
     /// Earlier losses are not reported again.
     told_write: AtomicU64,
     told_fsync: AtomicU64,
+    /// [`Saves::refusals`] at the time of the `open`.
+    refusals: u64,
 }
 
 impl OpenFile {
@@ -144,6 +146,7 @@ impl OpenFile {
         if has(flags, OFlags::RWMODE) {
             state.saves.note_opened(is_created);
         }
+        let refusals = state.saves.refusals;
         drop(state);
         let opened = fs.losses().now();
         Self {
@@ -154,6 +157,7 @@ impl OpenFile {
             has_room: AtomicBool::new(false),
             told_write: opened.into(),
             told_fsync: opened.into(),
+            refusals,
         }
     }
 
@@ -183,6 +187,11 @@ impl OpenFile {
                 .is_none_or(|(a, b)| a == b),
             Writer::Several => true,
         }
+    }
+
+    /// Fails if this descriptor may no longer change the file's content.
+    pub(crate) fn check_edit(&self) -> Result<()> {
+        self.check().and(self.file.state().saves.check(self.refusals))
     }
 
     pub(crate) fn check(&self) -> Result<()> {

@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use fuser::Errno;
 use minfs_client::files::Patch;
 
 use super::pending::bytes_of;
@@ -25,8 +26,10 @@ pub(super) struct Saves {
     saved_to: Option<u64>,
     /// The offset at which the content of the last commit ended.
     last_end: Option<u64>,
-    /// Whether somebody else's save has come between the parts of this one. All further parts must fail, too.
+    /// Whether somebody else's save has come between the parts of this one. Its buffered parts must fail, too.
     pub(super) is_overtaken: bool,
+    /// How many commits have failed for that reason.
+    pub(super) refusals: u64,
 }
 
 impl Saves {
@@ -35,6 +38,16 @@ impl Saves {
         self.amends = is_created;
         self.is_overtaken = false;
         self.saved_to = is_created.then_some(0);
+    }
+
+    pub(super) fn note_overtaken(&mut self) {
+        self.is_overtaken = true;
+        self.refusals += 1;
+    }
+
+    /// Fails for a descriptor that was open when a save was overtaken. It was opened after `refusals` refusals.
+    pub(super) fn check(&self, refusals: u64) -> Result<(), Errno> {
+        (refusals == self.refusals).then_some(()).ok_or(Errno::ESTALE)
     }
 
     pub(super) fn note_synced(&mut self, now: Instant) {

@@ -71,14 +71,16 @@ fn is_guarded(patch: &Patch) -> bool {
 }
 
 impl State {
-    fn address_patch(&mut self, fs: &Fs, patch: &mut Patch) {
+    fn address_patch(&mut self, fs: &Fs, session: &Session, patch: &mut Patch) {
         // Other mounts also serve databases and logs, whose commits would fill a bucket with versions.
         if fs.owners.is_personal() {
             // Programs that lock a file share it on purpose.
             if self.has_locked.is_some() {
                 self.saves.expect_any_size();
-            } else if !patch.appends {
+            }
+            if !patch.appends {
                 patch.write.seen_version = Some(self.node.version);
+                patch.write.clock_offset_ms = session.clock_offset_ms();
             }
             self.saves.follow_document(patch, self.node.size, Instant::now());
         }
@@ -99,7 +101,7 @@ impl State {
         let mut data = Bytes::new();
         let node = fs.leases.queue_content(session, &file, bytes, || {
             let mut patch = patch(self)?;
-            self.address_patch(fs, &mut patch);
+            self.address_patch(fs, session, &mut patch);
             data = patch.content.first().cloned().unwrap_or_default().1;
             Some((fs.transfers.clone(), patch))
         });
@@ -265,7 +267,7 @@ impl File {
         commits: impl IntoIterator<Item = Commit<Session>>,
     ) {
         for mut commit in commits {
-            state.address_patch(fs, &mut commit.patch);
+            state.address_patch(fs, &commit.session, &mut commit.patch);
             let task = tokio::spawn(self.clone().commit(fs.clone(), commit));
             let done = task.map(|ended| ended.unwrap_or(Err(Errno::EIO)));
             state.last_commit = Some(done.boxed().shared());
@@ -331,7 +333,9 @@ impl File {
             Err(errno) => {
                 fs.notices.drop_attributes(self.number);
                 state.saves.expect_any_size();
-                state.saves.is_overtaken |= errno == Errno::ESTALE && is_guarded(patch);
+                if errno == Errno::ESTALE && is_guarded(patch) {
+                    state.saves.note_overtaken();
+                }
                 state.forget_content();
                 if is_new_loss {
                     let why = std::io::Error::from_raw_os_error(errno.code());
@@ -382,6 +386,9 @@ impl OpenFile {
             losses.since(self.file.number, told)
         };
         self.fail_with(lost)?;
+        if matches!(placement, Placement::At(_)) {
+            state.saves.check(self.refusals)?;
+        }
         self.note_writer(admitted.pid);
         if !state.pending.is_collecting() {
             fs.leases.note_write(state.address.target.directory);

@@ -240,7 +240,10 @@ impl Filesystem for Requests {
         let by = setter(req);
         let work = |call: Call| async move {
             if let Some(open) = fh.and_then(|fh| call.fs.open_files.get(fh.0).ok()) {
-                open.check()?;
+                match size {
+                    Some(_) => open.check_edit()?,
+                    None => open.check()?,
+                }
             }
             let truncated = size.map(|_| call.fs.file(ino.0)).transpose()?;
             let resizing = truncated.map(|file| file.resizing());

@@ -118,6 +118,7 @@ pub(super) async fn renew(
         stamp: last_stamp.0,
         holder_has_ended,
         leases: renew_leases(backend, call, session, request.waits).await?,
+        time_ms: unix_ms(),
         max_file_size: backend.settings.max_file_size,
         plan: Some(v1::AllocationPlan {
             block_size: backend.settings.block_size,

@@ -246,7 +246,8 @@ fn write_or_refuse<T: Tables>(
 /// promptly may interleave, as they do on a local disk.
 fn is_overtaken(context: ChangeContext<'_>, write: &Write, file: &Entry) -> bool {
     const LATE_MS: i64 = 10_000;
-    let is_late = context.now_ms.saturating_sub(context.time.ms) > LATE_MS;
+    let made_ms = context.time.ms.saturating_add(write.clock_offset_ms);
+    let is_late = context.now_ms.saturating_sub(made_ms) > LATE_MS;
     let has_other_writer = file
         .origin
         .writer
