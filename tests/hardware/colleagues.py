@@ -152,8 +152,8 @@ def test_a_laptop_leaves_and_returns():
         anna, bert = Laptop("anna"), Laptop("bert")
         fast_clock = "LD_PRELOAD=$(ls /usr/lib/*/faketime/libfaketimeMT.so.1); export LD_PRELOAD FAKETIME=+300 FAKETIME_DONT_FAKE_MONOTONIC=1"
         anna(f"fusermount3 -u projects; {fast_clock}; minfs mount --daemon -o personal /projects projects")
-        script = "for n in $(seq 30); do echo $n >projects/$n; done; exec 3>projects/open 4>projects/2 5<>projects/3 6<>projects/4 7<>projects/5; flock -s projects/3 true; echo begun; read; "
-        script += "exec /usr/bin/python3 -c 'import os; text = os.read(0, 99); [os.write(f, text) for f in range(3, 8)]; "
+        script = "for n in $(seq 30); do echo $n >projects/$n; done; exec 3>projects/open 4>projects/2 5<>projects/3 6<>projects/4 7<>projects/5 8<>projects/6; flock -s projects/3 true; echo begun; read; "
+        script += "exec /usr/bin/python3 -c 'import os; text = os.read(0, 99); [os.write(f, text) for f in range(3, 9)]; "
         script += "os.read(0, 1); os.open(\"projects/3\", 2); os.ftruncate(5, len(text))'"
         writer = subprocess.Popen(anna.words(script), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
         writer.stdout.readline()
@@ -163,6 +163,7 @@ def test_a_laptop_leaves_and_returns():
         anna("timeout 5 df ~/projects")
         assert len(run("minfs ls /projects").split()) == 31
         run("minfs put - /projects/2", input=b"a colleague's newer save")
+        bert("echo saved and renamed 1<>projects/6; mv projects/6 projects/moved")
         bert("echo saved in place by a colleague 1<>projects/3; mv projects/4 projects/renamed; touch projects/5; sync projects")
         assert "Host is down" in anna("timeout 30 ls projects/.past", 2)
         listed = anna("timeout 3 ls -l ~; timeout 3 df ~/projects")
@@ -181,6 +182,7 @@ def test_a_laptop_leaves_and_returns():
         assert anna("cd /mnt/minfs/projects; cat 1 30 open") == "1\n30\nwritten at home"
         assert stored("/projects/2") == "a colleague's newer save"
         assert stored("/projects/3") == "saved in place by a colleague\n"
+        assert stored("/projects/moved") == "saved and renamed\n"
         assert stored("/projects/renamed") == stored("/projects/5") == "written at home"
         anna("echo saved anew | dd of=projects/3 conv=fsync")
 

@@ -80,6 +80,7 @@ impl State {
             }
             if !patch.appends {
                 patch.write.seen_version = Some(self.node.version);
+                patch.write.seen_mtime_ms = self.node.mtime_ms;
                 patch.write.clock_offset_ms = session.clock_offset_ms();
             }
             self.saves.follow_document(patch, self.node.size, Instant::now());

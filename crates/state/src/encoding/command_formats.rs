@@ -245,7 +245,10 @@ pub fn drop_newer_fields(command: &mut Command, format: u32) {
             ClientOp::Write(write) => {
                 write.expected_size.take_if(|_| format < WITH_GUARDED_SAVES);
                 write.seen_version.take_if(|_| format < WITH_GUARDED_SAVES);
-                write.clock_offset_ms = write.seen_version.map_or(0, |_| write.clock_offset_ms);
+                if write.seen_version.is_none() {
+                    write.clock_offset_ms = 0;
+                    write.seen_mtime_ms = 0;
+                }
                 write.is_same_save &= format >= WITH_INTERIM_VERSIONS;
                 write.clears_setuid &= format >= WITH_SETUID_CLEARING;
             }

@@ -324,6 +324,7 @@ pub(super) fn write_to_proto(write: &Write) -> v1::Write {
         content_crc32c: write.content_crc32c,
         expected_size: write.expected_size,
         seen_version: write.seen_version.map(|seen| seen.0),
+        seen_mtime_ms: write.seen_mtime_ms,
         clock_offset_ms: write.clock_offset_ms,
     }
 }
@@ -384,6 +385,7 @@ pub(super) fn write_from_proto(write: v1::Write) -> Result<Write, DecodeError> {
         content_crc32c: write.content_crc32c,
         expected_size: write.expected_size,
         seen_version: write.seen_version.map(Stamp),
+        seen_mtime_ms: write.seen_mtime_ms,
         clock_offset_ms: write.clock_offset_ms,
     };
     match write.inline_bytes() {

@@ -196,6 +196,8 @@ pub struct Write {
     pub expected_size: Option<u64>,
     /// The version that the writer has last seen. If it is set, a late write must not land on somebody else's newer content.
     pub seen_version: Option<Stamp>,
+    /// The mtime of that version.
+    pub seen_mtime_ms: i64,
     /// How far the leader's clock is ahead of the writer's clock.
     pub clock_offset_ms: i64,
     /// The placement for the ranges whose content is in the command. The leader sets this field.

@@ -248,10 +248,11 @@ fn is_overtaken(context: ChangeContext<'_>, write: &Write, file: &Entry) -> bool
     const LATE_MS: i64 = 10_000;
     let made_ms = context.time.ms.saturating_add(write.clock_offset_ms);
     let is_late = context.now_ms.saturating_sub(made_ms) > LATE_MS;
-    let has_other_writer = file
-        .origin
-        .writer
-        .is_some_and(|writer| Some(writer.session) != context.session);
+    let has_other_writer = match file.origin.writer {
+        Some(writer) => Some(writer.session) != context.session,
+        // A rename forgets the writer, but keeps the mtime.
+        None => file.mtime_ms != write.seen_mtime_ms,
+    };
     is_late && has_other_writer && write.seen_version.is_some_and(|seen| file.stored() > seen)
 }
 

@@ -228,6 +228,7 @@ fn empty_write(file: Handle) -> Write {
         content_crc32c: None,
         expected_size: None,
         seen_version: None,
+        seen_mtime_ms: 0,
         clock_offset_ms: 0,
     }
 }

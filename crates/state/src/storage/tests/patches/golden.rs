@@ -107,6 +107,7 @@ fn the_commands_of_patched_blocks_do_not_change() {
         content_crc32c: None,
         expected_size: None,
         seen_version: None,
+        seen_mtime_ms: 0,
         clock_offset_ms: 0,
     };
     // 1 file, 2 truncate, 3 ranges { 1 offset, 2 content, 3 staged, 4 zeros, 5 shared }, 4 extend_to, 5 amends, 6 compacts,
@@ -142,11 +143,15 @@ fn the_commands_of_patched_blocks_do_not_change() {
     let guarded = Write {
         expected_size: Some(7),
         seen_version: Some(Stamp(8)),
+        seen_mtime_ms: 9,
         clock_offset_ms: -1,
         ..write.clone()
     };
-    // 13 expected_size, 15 seen_version, 16 clock_offset_ms
-    let of_guarded = joined(&[&of_write, b"\x68\x07\x79\x08\0\0\0\0\0\0\0\x80\x01\x01"]);
+    // 13 expected_size, 15 seen_version, 16 clock_offset_ms, 17 seen_mtime_ms
+    let of_guarded = joined(&[
+        &of_write,
+        b"\x68\x07\x79\x08\0\0\0\0\0\0\0\x80\x01\x01\x88\x01\x09",
+    ]);
     for (op, format, tag, bytes) in [
         (stage, 13, b"\xda", of_stage),
         (plain(write), 13, b"\xe2", of_write),
