@@ -78,6 +78,10 @@ def pids(pattern):
     return [int(pid) for pid in run("pgrep", "-f", pattern, code=None).split()]
 
 
+def mount_table():
+    return {line for line in Path("/proc/1/mountinfo").read_text().splitlines() if "fuse.minfs" in line}
+
+
 def mounts_of(claim):
     return pids(f"^minfs mount .*/{volume_of(claim)} ")
 
@@ -132,6 +136,8 @@ class Database:
 
 def crashes(user):
     """The table of the guide, row by row."""
+    # The node also sees the mounts that this machine had when the node started.
+    inherited = {line for line in mount_table() if "kubelet" not in line}
     database = Database()
     claim("other")
     holder = "exec 3>>/data/open; flock 3; while echo more >&3 && [ ! -e /tmp/end ]; do sleep 1; done"
@@ -186,7 +192,7 @@ def crashes(user):
         until("PostgreSQL is back", lambda: restarts("db") > before and is_ready(get("pod", "db")), seconds=240)
     print(f"{len(database.acknowledged)} rows were acknowledged, and none is lost")
     run("kubectl", "delete", "pod", "db", "holder", "reader", "--timeout=100s")
-    until("no mount is left", lambda: not pids("^minfs mount ") and "fuse.minfs" not in Path("/proc/1/mountinfo").read_text())
+    until("no mount is left", lambda: not pids("^minfs mount ") and mount_table() <= inherited)
 
 
 def snapshots(user):
