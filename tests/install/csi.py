@@ -137,7 +137,7 @@ class Database:
 def crashes(user):
     """The table of the guide, row by row."""
     # The node also sees the mounts that this machine had when the node started.
-    inherited = {line for line in mount_table() if "kubelet" not in line}
+    inherited = {line for line in mount_table() if "/kubelet/" not in line and "/minfs-csi/" not in line}
     database = Database()
     claim("other")
     holder = "exec 3>>/data/open; flock 3; while echo more >&3 && [ ! -e /tmp/end ]; do sleep 1; done"

@@ -35,6 +35,9 @@ class Disk:
 
     def restart(self):
         run("umount", self.path)
+        # Another test's mount namespace may keep the stopped file system alive. Mounting the same file would return it.
+        run("cp", "--sparse=always", self.image, f"{self.image}.copy")
+        os.replace(f"{self.image}.copy", self.image)
         run("mount", "-o", "loop", self.image, self.path)
         with contextlib.suppress(FileNotFoundError):
             assert (self.path / "unflushed").read_text() != "lost", "the disk was flushed"
