@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures the transfer and the repair of files (benches/files), beside SeaweedFS and MinIO, which do the same work in turns.
+# Measures the transfer of files (benches/files), beside SeaweedFS and MinIO, which do the same work in turns.
 #
 #   scripts/bench-files.sh [--quick]
 #

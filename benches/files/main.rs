@@ -1,12 +1,9 @@
-//! Benchmarks file transfers and the repair of lost replicas. Run it with `scripts/bench-files.sh`.
+//! Benchmarks file transfers. Run it with `scripts/bench-files.sh`.
 //!
 //! Begin reading at `main`, which runs these measurements:
 //!
-//! - The speed of `put` and `get`, compared with writing the same bytes to the same disk and sending them through a
-//!   socket.
+//! - The speed of `put` and `get`, compared with writing the same bytes to the same disk.
 //! - The memory that a DataServer uses during these transfers.
-//! - The time until all blocks have three replicas again after a DataServer is lost. `benches/reports` measures
-//!   the repair of many small blocks.
 //! - Files (`transfers`) written and read per second, compared with SeaweedFS.
 //! - S3 objects and byte ranges transferred per second, compared with MinIO (`minio`).
 //!
@@ -32,16 +29,13 @@ mod table;
 mod transfers;
 
 use std::fs::{self, File};
-use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::io::Write;
 use std::path::Path;
-use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use support::blocks::{DataServers, content};
 use support::cluster::{Cluster, Setup};
-use support::minfs::{done, ended, minfs};
-use support::wait::until;
+use support::minfs::done;
 
 /// The benchmark uses the same allocator as the `minfs` command.
 #[global_allocator]
@@ -108,21 +102,20 @@ async fn large_files(mib: usize, rounds: usize) {
     let bytes = content(1, mib * MIB);
     fs::write(&file, &bytes).unwrap();
 
-    let mut cluster = Cluster::formed(Setup::default()).await;
-    let mut data = DataServers::started(&cluster, 4).await;
+    let cluster = Cluster::formed(Setup::default()).await;
+    let data = DataServers::started(&cluster, 4).await;
     let servers = cluster.servers();
     let idle: Vec<u64> = (0..4).map(|n| data.peak_memory(n)).collect();
 
-    let mut took: [Vec<Duration>; 5] = Default::default();
+    let mut took: [Vec<Duration>; 4] = Default::default();
     for round in 0..rounds {
         took[0].push(write_flushed(&local.path().join("copy"), &bytes, 1));
         took[1].push(write_flushed(&local.path().join("copy"), &bytes, 3));
-        took[2].push(timed(|| through_a_socket(&bytes)));
         let remote = format!("/file-{round}");
         let from = file.to_str().unwrap();
-        took[3].push(timed(|| drop(done(&servers, &["put", from, &remote]))));
+        took[2].push(timed(|| drop(done(&servers, &["put", from, &remote]))));
         let to = local.path().join("got");
-        took[4].push(timed(|| {
+        took[3].push(timed(|| {
             drop(done(&servers, &["get", &remote, to.to_str().unwrap()]))
         }));
         assert!(
@@ -134,7 +127,6 @@ async fn large_files(mib: usize, rounds: usize) {
     let names = [
         "written to this disk and flushed (as dd conv=fdatasync)",
         "the same, written three times, like three replicas",
-        "through a TCP socket on loopback",
         "minfs put, three replicas, each flushed",
         "minfs get, verified, to this disk (not flushed)",
     ];
@@ -157,7 +149,6 @@ async fn large_files(mib: usize, rounds: usize) {
             idle >> 20
         );
     }
-    repair(&mut cluster, &mut data, mib * rounds).await;
 }
 
 fn timed(work: impl FnOnce()) -> Duration {
@@ -192,48 +183,4 @@ fn write_flushed(path: &Path, bytes: &[u8], times: usize) -> Duration {
         fs::remove_file(path.with_extension(n.to_string())).unwrap();
     }
     took
-}
-
-fn through_a_socket(bytes: &[u8]) {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let addr = listener.local_addr().unwrap();
-    std::thread::scope(|scope| {
-        scope.spawn(move || TcpStream::connect(addr).unwrap().write_all(bytes).unwrap());
-        let (mut socket, mut buffer, mut came) = (listener.accept().unwrap().0, vec![0; 1 << 16], 0);
-        loop {
-            match socket.read(&mut buffer).unwrap() {
-                0 => break,
-                n => came += n,
-            }
-        }
-        assert_eq!(came, bytes.len());
-    });
-}
-
-/// Kills a DataServer, and waits until other DataServers have its replicas. With four DataServers, each one
-/// holds three quarters of all blocks.
-async fn repair(cluster: &mut Cluster, data: &mut DataServers, mib: usize) {
-    let client = cluster.any_client().await;
-    data.healthy(&client, Duration::from_secs(60)).await;
-    let lost = data.blocks(0).len();
-    data.kill(0);
-    let killed = Instant::now();
-    let servers = cluster.servers();
-    let cat = minfs(&servers, &["cat", "/file-0"]).stdout(Stdio::null()).spawn();
-    assert!(ended(cat.unwrap(), "cat").status.success());
-    println!("  a complete file was read {:?} after the kill", killed.elapsed());
-    let leader = cluster.leader().await;
-    until("the DataServer is lost", Duration::from_secs(90), async || {
-        cluster.log(leader).contains("permanently down").then_some(())
-    })
-    .await;
-    println!("  declared permanently down after {:?}", killed.elapsed());
-    let given_up = Instant::now();
-    data.healthy(&client, Duration::from_secs(900)).await;
-    println!(
-        "  {lost} replicas ({} MiB of {mib} MiB of files) were copied in {:?}: healthy {:?} after the kill",
-        lost * CHUNK / MIB,
-        given_up.elapsed(),
-        killed.elapsed()
-    );
 }

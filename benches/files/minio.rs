@@ -155,13 +155,6 @@ pub async fn measure(minio: &str, count: usize) {
         table::begin_with("objects", ["with a policy", "without"], COST);
         objects(&buckets, ("4 KiB, 32 clients", 4 << 10, 6000, 32)).await;
     }
-    let bytes = content(1, OBJECT);
-    let rate = |took: Duration| (OBJECT >> 20) as f64 / took.as_secs_f64();
-    println!(
-        "\nThe disk flushes {:.0} MiB/s, and a socket moves {:.0} MiB/s.",
-        rate(super::write_flushed(&dir.path().join("copy"), &bytes, 1)),
-        rate(super::timed(|| super::through_a_socket(&bytes)))
-    );
 }
 
 /// Measures both servers with six directories and the scheme 4+2.
