@@ -30,6 +30,8 @@ pub(super) struct Saves {
     pub(super) is_overtaken: bool,
     /// How many commits have failed for that reason.
     pub(super) refusals: u64,
+    /// The version and the mtime that this mount's last commit has given the file.
+    last_commit: (u64, i64),
 }
 
 impl Saves {
@@ -47,7 +49,24 @@ impl Saves {
 
     /// Fails for a descriptor that was open when a save was overtaken. It was opened after `refusals` refusals.
     pub(super) fn check(&self, refusals: u64) -> Result<(), Errno> {
-        (refusals == self.refusals).then_some(()).ok_or(Errno::ESTALE)
+        if refusals != self.refusals {
+            return Err(Errno::ESTALE);
+        }
+        Ok(())
+    }
+
+    pub(super) fn note_committed(&mut self, patch: &Patch, version: u64) {
+        self.last_commit = (version, patch.time.ms);
+    }
+
+    /// Lets `patch` refer to the commits that this mount has completed while the patch waited for its turn. After a
+    /// rename, the servers would otherwise take them for a colleague's save.
+    pub(super) fn include_own_commits(&self, patch: &mut Patch) {
+        let (version, mtime_ms) = self.last_commit;
+        if patch.write.seen_version.is_some_and(|seen| seen < version) {
+            patch.write.seen_version = Some(version);
+            patch.write.seen_mtime_ms = mtime_ms;
+        }
     }
 
     pub(super) fn note_synced(&mut self, now: Instant) {
@@ -101,4 +120,28 @@ impl Saves {
 fn start_of(patch: &Patch) -> Option<u64> {
     let first = patch.content.first().filter(|_| !patch.appends);
     first.map(|(offset, _)| *offset)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_waiting_patch_has_seen_the_earlier_commits_of_its_own_mount() {
+        let mut committed = Patch::default();
+        committed.time.ms = 500;
+        let mut saves = Saves::default();
+        saves.note_committed(&committed, 7);
+        for (seen, expected) in [
+            (None, (None, 100)),
+            (Some(6), (Some(7), 500)),
+            (Some(8), (Some(8), 100)),
+        ] {
+            let mut patch = Patch::default();
+            patch.write.seen_version = seen;
+            patch.write.seen_mtime_ms = 100;
+            saves.include_own_commits(&mut patch);
+            assert_eq!((patch.write.seen_version, patch.write.seen_mtime_ms), expected);
+        }
+    }
 }

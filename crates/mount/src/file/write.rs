@@ -137,6 +137,7 @@ impl State {
         }
         self.as_of = is_only_change.then_some(sent);
         self.has_new_commit = true;
+        self.saves.note_committed(patch, written.version);
         self.node.version = written.version;
         self.node.size = written.size;
         set_patched(&mut self.node, patch);
@@ -279,7 +280,7 @@ impl File {
     async fn commit(self: Arc<Self>, fs: Arc<Fs>, commit: Commit<Session>) -> Result<()> {
         let Commit {
             session,
-            patch,
+            mut patch,
             room: _room,
             turn,
         } = commit;
@@ -292,6 +293,7 @@ impl File {
         let _gate = self.gate.write().await;
         let sent = Instant::now();
         let changing = fs.leases.changing(vec![self.number]);
+        self.state().saves.include_own_commits(&mut patch);
         let is_overtaken = is_guarded(&patch) && self.state().saves.is_overtaken;
         let written = match (turn, staged) {
             (Turn::Cancel, _) => Err(Errno::ECANCELED),
