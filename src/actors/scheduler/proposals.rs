@@ -58,41 +58,19 @@ pub(super) async fn move_replicas(proposer: &Proposer, cancel: &Cancel, moves: V
 /// Updates the records of block runs that have been converted, for example from replicas to erasure-coded shards.
 pub(super) async fn switch_forms(proposer: &Proposer, cancel: &Cancel, runs: &[BlockRun]) {
     let op = |runs: &[BlockRun]| UpkeepOp::SetStorage { runs: runs.to_vec() };
-    propose_all(proposer, cancel, runs.chunks(WRITES_PER_COMMAND).map(op), drop).await;
+    propose_all(proposer, cancel, runs.chunks(WRITES_PER_COMMAND).map(op)).await;
 }
 
 /// Turns the blocks of abandoned writes into garbage. Returns the number of writes.
 pub(super) async fn abandon_writes(proposer: &Proposer, cancel: &Cancel, writes: &[BlockId]) -> u64 {
     let op = |runs: &[BlockId]| UpkeepOp::AbandonWrites { runs: runs.to_vec() };
-    let mut abandoned = 0;
-    propose_all(
-        proposer,
-        cancel,
-        writes.chunks(WRITES_PER_COMMAND).map(op),
-        |outcome| {
-            if let Outcome::WritesAbandoned { writes } = outcome {
-                abandoned += u64::from(writes);
-            }
-        },
-    )
-    .await;
-    abandoned
+    propose_all(proposer, cancel, writes.chunks(WRITES_PER_COMMAND).map(op)).await
 }
 
 /// Removes the records of garbage that no DataServer has any more. Returns how many commands were carried out.
 pub(super) async fn release_garbage(proposer: &Proposer, cancel: &Cancel, entries: &[BlockId]) -> u64 {
     let op = |runs: &[BlockId]| UpkeepOp::ReleaseGarbage { runs: runs.to_vec() };
-    let mut answered = 0;
-    propose_all(
-        proposer,
-        cancel,
-        entries.chunks(ENTRIES_PER_COMMAND).map(op),
-        |_| {
-            answered += 1;
-        },
-    )
-    .await;
-    answered
+    propose_all(proposer, cancel, entries.chunks(ENTRIES_PER_COMMAND).map(op)).await
 }
 
 /// Creates garbage records for orphaned blocks, so that they get deleted. Returns the number of blocks.
@@ -100,44 +78,29 @@ pub(super) async fn discard_orphans(proposer: &Proposer, cancel: &Cancel, orphan
     let op = |orphans: &[Orphan]| UpkeepOp::DiscardOrphans {
         orphans: orphans.to_vec(),
     };
-    let mut discarded = 0;
-    propose_all(
-        proposer,
-        cancel,
-        orphans.chunks(ENTRIES_PER_COMMAND).map(op),
-        |outcome| {
-            if let Outcome::OrphansDiscarded { blocks } = outcome {
-                discarded += u64::from(blocks);
-            }
-        },
-    )
-    .await;
-    discarded
+    propose_all(proposer, cancel, orphans.chunks(ENTRIES_PER_COMMAND).map(op)).await
 }
 
 /// Advances the counters of inode and block numbers by `skip`. Returns whether the command was applied.
 pub(super) async fn skip_numbers(proposer: &Proposer, cancel: &Cancel, skip: u64) -> bool {
-    let mut done = false;
-    let command = std::iter::once(UpkeepOp::BeginEpoch { skip });
-    propose_all(proposer, cancel, command, |_| done = true).await;
-    done
+    propose_all(proposer, cancel, std::iter::once(UpkeepOp::BeginEpoch { skip })).await > 0
 }
 
-/// Proposes one command after the other, until one fails.
-async fn propose_all(
-    proposer: &Proposer,
-    cancel: &Cancel,
-    commands: impl Iterator<Item = UpkeepOp>,
-    mut done: impl FnMut(Outcome),
-) {
-    for op in commands {
-        if cancel.is_cancelled() {
-            return;
-        }
+/// Proposes one command after the other, until one fails. Returns the sum of the counts in their outcomes. An outcome
+/// without a count adds one.
+async fn propose_all(proposer: &Proposer, cancel: &Cancel, commands: impl Iterator<Item = UpkeepOp>) -> u64 {
+    let mut sum = 0;
+    for op in commands.take_while(|_| !cancel.is_cancelled()) {
         match proposer.propose(op).await {
-            Ok(Ok(outcome)) => done(outcome),
+            Ok(Ok(Outcome::WritesAbandoned { writes })) => sum += u64::from(writes),
+            Ok(Ok(Outcome::OrphansDiscarded { blocks })) => sum += u64::from(blocks),
+            Ok(Ok(_)) => sum += 1,
             Ok(Err(refusal)) => log::warn!("a command of upkeep was refused: {refusal}"),
-            Err(error) => return log::warn!("upkeep stops for now: {error}"),
+            Err(error) => {
+                log::warn!("upkeep stops for now: {error}");
+                break;
+            }
         }
     }
+    sum
 }
