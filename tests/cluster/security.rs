@@ -254,6 +254,16 @@ async fn metaservers_refuse(cluster: &Cluster) {
     assert_eq!(code(client.create_node(forwarded).await), denied);
 }
 
+fn small_write(metadata: WriteBlockMetadata) -> impl futures::Stream<Item = WriteBlockRequest> {
+    let messages = [
+        Sent::Metadata(metadata),
+        Sent::ChunkData(Bytes::from_static(b"mine")),
+    ];
+    futures::stream::iter(messages.map(|content| WriteBlockRequest {
+        content: Some(content),
+    }))
+}
+
 /// A DataServer, with tickets that are not for the request. `tls` is that of a user.
 async fn dataservers_refuse(admin: &Client, tls: &Tls, addr: &str) {
     let endpoint = minfs_proto::channel::endpoint(addr).unwrap();
@@ -292,14 +302,7 @@ async fn dataservers_refuse(admin: &Client, tls: &Tls, addr: &str) {
             ticket: ticket.clone(),
             ..WriteBlockMetadata::default()
         };
-        let messages = [
-            Sent::Metadata(metadata),
-            Sent::ChunkData(Bytes::from_static(b"mine")),
-        ];
-        let messages = messages.map(|content| WriteBlockRequest {
-            content: Some(content),
-        });
-        let written = server.write_block(futures::stream::iter(messages)).await;
+        let written = server.write_block(small_write(metadata)).await;
         assert_eq!(code(written), write, "{ticket:?}");
     }
 }
@@ -342,14 +345,7 @@ async fn old_clients_have_their_own_port(cluster: &Cluster, bytes: &[u8]) {
         replica_locations: block.locations.clone(),
         ..WriteBlockMetadata::default()
     };
-    let messages = [
-        Sent::Metadata(metadata),
-        Sent::ChunkData(Bytes::from_static(b"mine")),
-    ];
-    let messages = messages.map(|content| WriteBlockRequest {
-        content: Some(content),
-    });
-    let written = data.write_block(futures::stream::iter(messages)).await.unwrap();
+    let written = data.write_block(small_write(metadata)).await.unwrap();
     assert!(written.into_inner().success);
     let finalize = requests::finalize(path, allocated.inode, 4, "");
     meta.finalize_write(finalize).await.unwrap();

@@ -572,7 +572,6 @@ def test_a_drain_keeps_the_shards_spread():
         data_server(number, f"127.0.0.1{number}")
     run("minfs mkdir /files")
     Files().put([1 << 20])
-    until("the new cluster has raised its format, and offers the scheme", lambda: "2+1" in run("minfs erasure"))
     assert "survives less" in run("minfs erasure 2+1", code=None)
     run("minfs erasure 2+1 --yes")
     until("all is coded", lambda: is_coded(1 << 20))

@@ -27,7 +27,7 @@ def invite(mbit):
     source = serve(SOURCE)
     for command in ["mkdir /work", "user add far", "user grant far backup /", "user invite far --to far.txt"]:
         run(f"minfs {command}")
-    run(f"{there} minfs connect far.txt")
+    assert "minfs backup follow" in run(f"{there} minfs connect far.txt")
     os.mkdir("vault")
     return source, f"{there} minfs backup follow vault"
 

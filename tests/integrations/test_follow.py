@@ -118,7 +118,9 @@ class Steps(Case):
         copy = far.extract("/top")
         self.assertTrue(servers.read_tree(copy) == expected)
         self.assertTrue((copy / "linked").samefile(copy / "a/small"))
-        self.assertEqual(len(far.listed()["backups"]), 1)
+        [backup] = far.listed()["backups"]
+        self.assertEqual(backup["steps"]["files"], far.json("backup", "verify", far.vault)["files"])
+        self.assertGreater(backup["steps"]["files"], backup["files"])
 
     def test_an_erased_site_comes_back_with_versions_locks_and_keys(self):
         key_file = sites.saved("the key of the backups")

@@ -83,10 +83,7 @@ impl Client {
     /// Returns [`Error::InvalidArgument`] if the heartbeat has no id or no address.
     pub async fn report_blocks(&self, report: ReportBlocksRequest) -> Result<Option<ReportBlocksResponse>> {
         match rpc::report_blocks(self, report).await {
-            Err(Error::Server {
-                code: tonic::Code::Unimplemented,
-                ..
-            }) => Ok(None),
+            Err(error) if error.is_unimplemented() => Ok(None),
             answer => answer.map(Some),
         }
     }

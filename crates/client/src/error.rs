@@ -74,8 +74,8 @@ impl From<Refusal> for Error {
 }
 
 impl Error {
-    /// Whether the server has a release that does not know the call.
-    pub(crate) fn is_unimplemented(&self) -> bool {
+    /// Returns whether the server has a release that does not know the call.
+    pub fn is_unimplemented(&self) -> bool {
         matches!(
             self,
             Error::Server {

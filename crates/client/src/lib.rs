@@ -162,6 +162,8 @@ pub use self::error::Error;
 pub use self::local::{LocalBlock, LocalDataServer};
 pub use self::moment::Moment;
 pub use self::pages::Pages;
+#[doc(hidden)]
+pub use self::retry::until_format_is_raised;
 pub use self::session::{ClusterSettings, Session};
 pub use self::users::NewKey;
 pub use self::watch::Watch;

@@ -11,8 +11,8 @@ use minfs_proto::v1::{
     Target, Version, locate_result,
 };
 use minfs_proto::{metadata, refusals};
+use tonic::Request;
 use tonic::metadata::MetadataValue;
-use tonic::{Code, Request};
 
 use super::changes::checked;
 use super::client::{Client, missing_content};
@@ -299,10 +299,7 @@ impl Client {
         match page.await {
             // This server does not implement `LocatePage`; during an upgrade, the first page may have come from a newer
             // server. Locate all blocks instead.
-            Err(Error::Server {
-                code: Code::Unimplemented,
-                ..
-            }) => match self.locate_to_read(file.clone()).await? {
+            Err(error) if error.is_unimplemented() => match self.locate_to_read(file.clone()).await? {
                 LocateResponse {
                     node: Some(now),
                     blocks,
@@ -374,10 +371,7 @@ impl Client {
             let knows_the_call = !self.unknown_calls().contains(LOCATE_EACH);
             if targets.len() > 1 && knows_the_call && !self.options().legacy_server {
                 match self.locate_some(&targets, extent).await {
-                    Err(Error::Server {
-                        code: Code::Unimplemented,
-                        ..
-                    }) => {
+                    Err(error) if error.is_unimplemented() => {
                         self.unknown_calls().add(LOCATE_EACH);
                     }
                     results => {

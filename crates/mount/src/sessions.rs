@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use fuser::Errno;
 use futures::future::join_all;
 use minfs_client::proto::v1::{Expected, Time};
-use minfs_client::{Error, Moment, Operation, Outcome, Reason, Session};
+use minfs_client::{Error, Moment, Operation, Outcome, Reason, Session, until_format_is_raised};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -109,18 +109,10 @@ impl Fs {
     /// Opens the mount's first session. If the servers refuse, the mount stays read-only until a later attempt
     /// succeeds.
     pub(crate) async fn open_first_session(&self) -> Result<(), Error> {
-        let began = Instant::now();
-        loop {
-            match self.open_session().await {
-                Err(error) if !error.is_user_mistake() => return Err(error),
-                Err(error)
-                    if error.reason() == Some(Reason::FormatNotRaised) && began.elapsed() < RAISED_WITHIN =>
-                {
-                    sleep(PAUSE / 2).await;
-                }
-                Err(error) => break log::warn!("the mount is read-only until it gets a session: {error}"),
-                Ok(()) => break,
-            }
+        match until_format_is_raised(RAISED_WITHIN, || self.open_session()).await {
+            Err(error) if !error.is_user_mistake() => return Err(error),
+            Err(error) => log::warn!("the mount is read-only until it gets a session: {error}"),
+            Ok(()) => {}
         }
         Ok(())
     }

@@ -131,6 +131,7 @@ impl DataServersActor {
         Some(DataServerReports {
             complete,
             is_recording: !self.assembler_changes.is_empty() || !self.encryption_changes.is_empty(),
+            awaits_format: !self.early.is_empty(),
             generation: self.generation,
             written_replicas: Some(self.settings.replicas.wanted as usize),
             refused_for_space: self.contacts.borrow().refused_for_space.load(Ordering::Relaxed),

@@ -15,12 +15,13 @@ use std::time::{Duration, Instant};
 
 use actix::fut::{ActorFutureExt, WrapFuture};
 use actix::{AsyncContext, Context, Handler};
+use minfs_client::tree::is_abandoned;
 use minfs_state::domain::apply::root_without_time;
 use minfs_state::domain::command::{Applied, ClientOp, Outcome, UpkeepOp};
 use minfs_state::domain::formats::WITH_EARLY_EXPIRY;
 use minfs_state::domain::history::expiry::{horizon_for, horizon_for_share, is_due};
 use minfs_state::domain::history::past_shares::Shortage;
-use minfs_state::domain::state::Stamp;
+use minfs_state::domain::state::{Snapshot, Stamp};
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::storage::StorageError;
 use minfs_state::storage::tables::StateView;
@@ -135,18 +136,18 @@ impl SchedulerActor {
         }
     }
 
-    /// Deletes one snapshot that a backup has left behind, if it is older than `history.keep` or the backup has stopped
-    /// copying. Further snapshots are deleted at later polls.
+    /// Deletes one snapshot that a backup or a crashed copy has left behind, if it is older than `history.keep` or the
+    /// backup has stopped copying. Further snapshots are deleted at later polls.
     fn release_old_backup(&mut self, ctx: &mut Context<Self>) {
         let old = self.state.read(|view| {
             let until = horizon_for(view, view.counters()?.served_ms, self.keep_ms())?;
-            let mut snapshots = view.snapshots()?.into_iter();
-            Ok(
-                snapshots.find(|snapshot| match minfs_backup::Hold::parse(&snapshot.name) {
-                    Some(hold) => hold.has_lapsed(crate::unix_ms()),
-                    None => snapshot.at <= until && minfs_backup::time_of(&snapshot.name).is_some(),
-                }),
-            )
+            let now_ms = crate::unix_ms();
+            let is_left = |name: &str| minfs_backup::time_of(name).is_some() || is_abandoned(name, now_ms);
+            let has_expired = |snapshot: &Snapshot| match minfs_backup::Hold::parse(&snapshot.name) {
+                Some(hold) => hold.has_lapsed(now_ms),
+                None => snapshot.at <= until && is_left(&snapshot.name),
+            };
+            Ok(view.snapshots()?.into_iter().find(has_expired))
         });
         let name = match old {
             Ok(Some(old)) if !self.reclaiming.releasing_backup => old.name,

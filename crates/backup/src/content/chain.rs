@@ -26,13 +26,16 @@ pub struct Step {
     way: Vec<StepName>,
 }
 
-/// The steps after a backup, as their names describe them.
+/// The steps after a backup.
 #[derive(Debug, Serialize)]
 pub struct Steps {
     /// The name of each step, the oldest first. It can be used like the name of a backup.
     pub names: Vec<String>,
     /// Their size without the content of files.
     pub bytes: u64,
+    /// The number of files, directories and links after the last step. `None` if there is no step, or if that step cannot
+    /// be read, for example without the key.
+    pub files: Option<u64>,
 }
 
 /// The records that the steps on a way have changed.
@@ -122,13 +125,18 @@ impl BackupLocation {
             .collect())
     }
 
-    /// Lists the steps after `base` without reading them.
+    /// Lists the steps after `base`. It reads only the last one.
     ///
     /// # Errors
     /// Fails with [`Error::Place`] if the backup location cannot be listed.
     pub async fn steps(&self, base: &Manifest) -> Result<Steps> {
         let all = self.step_names(&base.name).await?;
+        let last = match all.last_key_value() {
+            Some((name, _)) => self.read_step(base, name).await.ok(),
+            None => None,
+        };
         Ok(Steps {
+            files: last.map(|step| step.head.files),
             bytes: all.values().sum(),
             names: all.into_keys().map(|it| it.name).collect(),
         })

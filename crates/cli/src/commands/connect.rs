@@ -106,7 +106,9 @@ impl Connect {
             timeout: connection.typed()?.timeout,
             ..profile_in(trial.path())
         };
-        tried.connect(environment).await?.1.page_of_users("", 0).await?;
+        let (_, client) = tried.connect(environment).await?;
+        let user = client.user(token.user()).await?;
+        let only_backs_up = user.is_some_and(|user| user.may_back_up && user.grants.is_empty());
 
         store(&dir, &token, &entrance).map_err(|error| local_failure(&dir, error))?;
         let bundle = ca_bundle::with_public_authorities(&entrance.ca);
@@ -121,7 +123,7 @@ impl Connect {
             &document,
             printable(&format!("Connected to {server} as {}.", token.user())),
         );
-        self.advice(&file, &dir, &entrance)
+        self.advice(&file, &dir, &entrance, only_backs_up)
             .iter()
             .for_each(|line| out.summary(printable(line)));
         let variables = [
@@ -154,12 +156,15 @@ impl Connect {
     }
 
     /// Returns example commands and an fstab line that help a new user to get started.
-    fn advice(&self, file: &Path, dir: &Path, entrance: &Entrance) -> Vec<String> {
+    fn advice(&self, file: &Path, dir: &Path, entrance: &Entrance, only_backs_up: bool) -> Vec<String> {
         let quoted = |path: PathBuf| format!("'{}'", path.display().to_string().replace('\'', r"'\''"));
         let minfs = match &*self.name {
             DEFAULT => "minfs".to_owned(),
             name => format!("minfs --profile {name}"),
         };
+        if only_backs_up {
+            return vec![String::new(), format!("  {minfs} backup follow DIRECTORY")];
+        }
         let mut in_fstab = file.display().to_string();
         let mut heading = "In /etc/fstab:".to_owned();
         // mount(8) splits options at every comma, even an escaped one. So suggest a symbolic link whose path has no

@@ -49,10 +49,9 @@ impl Encryption {
             .require_encryption(is_required)
             .await
             .map_err(|error| match error {
-                Error::Server {
-                    code: tonic::Code::Unimplemented,
-                    ..
-                } => Error::FailedPrecondition("the MetaServers know no encryption: upgrade them".to_owned()),
+                error if error.is_unimplemented() => {
+                    Error::FailedPrecondition("the MetaServers know no encryption: upgrade them".to_owned())
+                }
                 other => other,
             })?;
         // S3 gateways cache this setting, so wait until their cached value has expired.

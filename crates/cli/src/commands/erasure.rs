@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use minfs_client::view::{Shortage, fault_tolerance};
-use minfs_client::{Client, Error};
+use minfs_client::{Client, Error, until_format_is_raised};
 use minfs_proto::admin::{CodingProgress, GetErasureCodingResponse, Redundancy};
 use minfs_proto::shards::Scheme;
 use serde_json::json;
@@ -43,28 +43,29 @@ fn parse(text: &str) -> Result<SchemeArgument, String> {
 
 impl Erasure {
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
-        let status = client.erasure_coding().await.map_err(|error| match error {
-            Error::Server {
-                code: tonic::Code::Unimplemented,
-                ..
-            } => Error::FailedPrecondition("the MetaServers know no erasure coding: upgrade them".to_owned()),
-            other => other,
-        })?;
         let Some(SchemeArgument(scheme)) = self.scheme else {
-            return show(client, out, &status).await;
+            return show(client, out, &status_of(client).await?).await;
         };
         let name = scheme.map(|scheme| scheme.to_string()).unwrap_or_default();
-        if !self.yes && name != status.scheme {
-            let warnings = [
-                survives_less(&status, &name),
-                lacks_space(client, &status, scheme).await?,
-            ];
-            let warnings = Vec::from_iter(warnings.into_iter().flatten());
-            if !warnings.is_empty() {
-                confirm(warnings.join(". And ")).await?;
+        // Each attempt reads the status again, because a cluster that has just raised its format offers more schemes.
+        let attempt = || async {
+            let status = status_of(client).await?;
+            if !self.yes && name != status.scheme {
+                let warnings = [
+                    survives_less(&status, &name),
+                    lacks_space(client, &status, scheme).await?,
+                ];
+                let warnings = Vec::from_iter(warnings.into_iter().flatten());
+                if !warnings.is_empty()
+                    && let Err(declined) = confirm(warnings.join(". And ")).await
+                {
+                    return Ok(Err(declined));
+                }
             }
-        }
-        client.set_erasure_coding(scheme).await?;
+            client.set_erasure_coding(scheme).await?;
+            Ok(Ok(status))
+        };
+        let status = until_format_is_raised(client.timeout(), attempt).await??;
         let mut lines = vec![match status.schemes.iter().find(|known| known.scheme == name) {
             Some(known) => format!(
                 "Erasure coding is {name}. Coded files survive {}.",
@@ -91,6 +92,15 @@ impl Erasure {
         out.result(&json!({"scheme": scheme.map(|_| name)}), lines.join("\n"));
         Ok(Exit::Ok)
     }
+}
+
+async fn status_of(client: &Client) -> Result<GetErasureCodingResponse, Error> {
+    client.erasure_coding().await.map_err(|error| match error {
+        error if error.is_unimplemented() => {
+            Error::FailedPrecondition("the MetaServers know no erasure coding: upgrade them".to_owned())
+        }
+        other => other,
+    })
 }
 
 /// Returns a warning if there is too little space to convert the erasure-coded blocks to `scheme`, or to replicas if

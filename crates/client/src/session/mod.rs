@@ -96,13 +96,9 @@ impl Session {
             Ok(_) => return Err(missing_content("OpenSession")),
             // `OpenSession` has no arguments, so "invalid argument" can only mean that the server does not know the
             // operation.
-            Err(
-                Error::InvalidArgument(_)
-                | Error::Server {
-                    code: tonic::Code::Unimplemented,
-                    ..
-                },
-            ) => return Err(refusals::format_not_raised().into()),
+            Err(error) if error.is_unimplemented() || matches!(error, Error::InvalidArgument(_)) => {
+                return Err(refusals::format_not_raised().into());
+            }
             Err(error) => return Err(error),
         };
         let request = RenewSessionRequest {

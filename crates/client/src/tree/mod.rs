@@ -74,6 +74,23 @@ use crate::{AttributeChange, Client, Error, Kind, Moment, Operation, Result, Tar
 /// The name prefix of temporary snapshots, which keep the source moment readable while a plan runs.
 pub const TEMPORARY_SNAPSHOT: &str = "copying-";
 
+/// Returns whether `snapshot` has the name `copying-UNIX_MS-PID`, with a time more than a week before `now_ms`. No copy
+/// runs that long, so its command has crashed.
+#[doc(hidden)]
+pub fn is_abandoned(snapshot: &str, now_ms: i64) -> bool {
+    const WEEK_MS: i64 = 7 * 24 * 3_600_000;
+    let numbers = snapshot.strip_prefix(TEMPORARY_SNAPSHOT);
+    let Some((begun_ms, pid)) = numbers.and_then(|numbers| numbers.split_once('-')) else {
+        return false;
+    };
+    // A date that a person has typed, such as `copying-2026-01`, has fewer digits.
+    let is_generated = begun_ms.len() == 13 && pid.parse::<u32>().is_ok();
+    is_generated
+        && begun_ms
+            .parse()
+            .is_ok_and(|begun_ms: i64| begun_ms < now_ms - WEEK_MS)
+}
+
 /// The location of an entry in the cluster, both as a target for requests and as a full path.
 #[derive(Debug, Clone)]
 pub struct TreePath {

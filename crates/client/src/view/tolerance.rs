@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 use minfs_proto::admin::{GetFaultToleranceRequest, GetFaultToleranceResponse};
 use serde::Serialize;
 
-use crate::{Client, Error, Result, rpc};
+use crate::{Client, Result, rpc};
 
 /// The failures that the cluster can currently survive, meaning that all files, versions and snapshots stay readable
 /// and the MetaServers keep a majority. Each number applies on its own; the losses cannot be combined. `Display` gives
@@ -37,8 +37,8 @@ pub struct FaultTolerance {
 /// Asks the leader which failures the cluster can survive. Returns `None` if the leader runs release 0.4.0 or older.
 ///
 /// # Errors
-/// Returns [`Error::Denied`] if the user lacks the right, and [`Error::Unavailable`] if the leader does not answer in
-/// time.
+/// Returns [`crate::Error::Denied`] if the user lacks the right, and [`crate::Error::Unavailable`] if the leader does not
+/// answer in time.
 pub fn fault_tolerance(client: &Client) -> BoxFuture<'_, Result<Option<FaultTolerance>>> {
     Box::pin(async move {
         match rpc::get_fault_tolerance(client, GetFaultToleranceRequest {}).await {
@@ -61,10 +61,7 @@ pub fn fault_tolerance(client: &Client) -> BoxFuture<'_, Result<Option<FaultTole
                 summary,
                 age_ms,
             })),
-            Err(Error::Server {
-                code: tonic::Code::Unimplemented,
-                ..
-            }) => Ok(None),
+            Err(error) if error.is_unimplemented() => Ok(None),
             Err(error) => Err(error),
         }
     })

@@ -10,7 +10,7 @@ use minfs_proto::admin::BlockSize;
 use tokio::sync::watch;
 
 use minfs_proto::ids::BlockId;
-use tonic::{Code, Status};
+use tonic::Status;
 
 /// How long to wait for the MetaServers. This is longer than a leader failover takes.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -111,11 +111,9 @@ impl BlockStates {
             }
             // An old MetaServer that lacks this call allows overwriting in place, so treat every block as open for
             // writing.
-            Err(Error::Server {
-                code: Code::Unimplemented,
-                ..
-            }) => Some(vec![BlockSize::default(); blocks.len()]),
-            Err(error) if knows_nothing(&error) => Some(vec![BlockSize::default(); blocks.len()]),
+            Err(error) if error.is_unimplemented() || knows_nothing(&error) => {
+                Some(vec![BlockSize::default(); blocks.len()])
+            }
             Err(error) => {
                 log::debug!("the state of {} blocks is unknown: {error}", blocks.len());
                 None

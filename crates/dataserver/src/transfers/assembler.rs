@@ -47,7 +47,7 @@ use minfs_proto::ids::BlockId;
 use minfs_proto::shards::{MAX_CODED_BYTES, Scheme};
 use minfs_proto::v1::{Block, Extent};
 use tokio::sync::Semaphore;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::conversion_pace::ConversionPace;
 use super::peers::OwnAddress;
@@ -137,10 +137,9 @@ impl Assembler {
             }
             Err(Error::NotFound(why)) => Err(Status::not_found(why)),
             Err(Error::Denied(why)) => Err(Status::permission_denied(why)),
-            Err(Error::Server {
-                code: Code::Unimplemented,
-                ..
-            }) => Err(Status::unimplemented("the MetaServers cannot locate blocks")),
+            Err(error) if error.is_unimplemented() => {
+                Err(Status::unimplemented("the MetaServers cannot locate blocks"))
+            }
             Err(error) => Err(Status::unavailable(format!(
                 "block {id} cannot be located: {error}"
             ))),

@@ -32,14 +32,14 @@ mod version;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use minfs_client::files::{Files, TransferOptions};
 use minfs_client::proto::imported::Imported;
 use minfs_client::proto::object_keys::{is_bucket_name, key_of};
 use minfs_client::proto::v1::{Condition, DeleteObject};
-use minfs_client::{Error, Operation, Reason};
+use minfs_client::{Error, Operation, Reason, until_format_is_raised};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
@@ -204,17 +204,7 @@ why: "the source does not list this bucket any more, but MinFS still serves it: 
             memo: "",
             id: "",
         };
-        // A new server raises its format only after it has begun to serve.
-        let deadline = Instant::now() + Duration::from_secs(10);
-        let mut answer = probe(record.bytes()).await;
-        while answer
-            .as_ref()
-            .is_err_and(|error| error.reason() == Some(Reason::FormatNotRaised))
-            && Instant::now() < deadline
-        {
-            tokio::time::sleep(Duration::from_millis(200)).await;
-            answer = probe(record.bytes()).await;
-        }
+        let answer = until_format_is_raised(Duration::from_secs(10), || probe(record.bytes())).await;
         let is_raised = match answer {
             Err(error @ (Error::Unavailable(_) | Error::OutcomeUnknown(_))) => return Err(error),
             Err(error @ Error::Denied(_)) if error.reason() != Some(Reason::PermissionDenied) => {

@@ -329,6 +329,7 @@ impl Handler<GetDataServerReports> for Neighbour {
             written_replicas: None,
             refused_for_space: 0,
             is_recording: false,
+            awaits_format: false,
         })
     }
 }

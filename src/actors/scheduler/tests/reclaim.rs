@@ -252,22 +252,24 @@ async fn the_past_expires_when_leaders_have_served_for_the_whole_time_since() {
 }
 
 #[actix::test]
-async fn the_snapshot_of_an_old_backup_is_deleted_and_no_other() {
-    let mut harness = Harness::leading(keeping(LONG), 0).await;
-    let backup = minfs_backup::name_at(1_000);
-    for name in ["backup", &backup] {
-        let (name, at) = (name.to_owned(), Stamp::PRESENT);
-        let snapshot = ClientOp::CreateSnapshot { name, at };
-        harness.state.apply(snapshot.into()).unwrap();
+async fn the_snapshot_of_an_old_backup_or_of_a_crashed_copy_is_deleted_and_no_other() {
+    let running = format!("copying-{}-7", crate::unix_ms());
+    for left in [minfs_backup::name_at(1_000), "copying-1700000000000-7".to_owned()] {
+        let mut harness = Harness::leading(keeping(LONG), 0).await;
+        for name in ["backup", "copying-0001-01", &running, &left] {
+            harness.state.apply(snapshot_of(name, Stamp::PRESENT)).unwrap();
+        }
+        for (ms, deletes) in [(0, None), (LONG.as_millis() as u64, Some(left))] {
+            harness
+                .state
+                .apply(UpkeepOp::AddServedTime { ms }.into())
+                .unwrap();
+            harness.actor.send(ReclaimDue).await.unwrap();
+            let delete = deletes.map(|name| ClientOp::DeleteSnapshot { name }.into());
+            assert_eq!(harness.proposed().await, Vec::from_iter(delete));
+        }
     }
-    let ms = LONG.as_millis() as u64;
-    for (served, deletes) in [(0, None), (ms, Some(backup))] {
-        let served = UpkeepOp::AddServedTime { ms: served };
-        harness.state.apply(served.into()).unwrap();
-        harness.actor.send(ReclaimDue).await.unwrap();
-        let delete = deletes.map(|name| ClientOp::DeleteSnapshot { name }.into());
-        assert_eq!(harness.proposed().await, Vec::from_iter(delete));
-    }
+    assert!(!minfs_client::tree::is_abandoned(&running, crate::unix_ms()));
 }
 
 #[actix::test]

@@ -120,10 +120,14 @@ pub(super) async fn list(out: &mut Output, place: &BackupLocation) -> Result<(),
                 .last()
                 .and_then(|name| minfs_backup::time_of(name))
                 .unwrap_or(base.time);
+            let files = steps
+                .files
+                .map(|files| format!(", when the site had {files} files, directories and links"));
             of_steps.push(format!(
-                "{name} has {} up to {}",
+                "{name} has {} up to {}{}",
                 counted(steps.names.len(), "step", "steps"),
-                minfs_daemon::times::in_message(last)
+                minfs_daemon::times::in_message(last),
+                files.unwrap_or_default()
             ));
             described["steps"] = json!(steps);
         }

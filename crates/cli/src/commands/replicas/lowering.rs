@@ -43,13 +43,7 @@ pub(super) async fn verify(
             Ok(None) => break,
             // Only an administrator of / may use this request. For other users and older servers, verify just the
             // current files, without the history.
-            Err(
-                Error::Denied(_)
-                | Error::Server {
-                    code: tonic::Code::Unimplemented,
-                    ..
-                },
-            ) => {
+            Err(error) if error.is_unimplemented() || matches!(error, Error::Denied(_)) => {
                 is_last = true;
                 let files = super::info(client, path).await?.files;
                 (files.into_iter().map(described).collect(), Vec::new())

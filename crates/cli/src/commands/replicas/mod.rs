@@ -137,10 +137,7 @@ async fn set(client: &Client, out: &mut Output, path: &str, replicas: u32) -> Re
         }
     };
     match past {
-        Err(Error::Server {
-            code: tonic::Code::Unimplemented,
-            ..
-        }) => {
+        Err(error) if error.is_unimplemented() => {
             out.remark(
                 "versions and snapshots keep their replicas: repeat this when the MetaServers are upgraded",
             );

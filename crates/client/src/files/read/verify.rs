@@ -220,11 +220,8 @@ impl Verifier {
             };
             match crate::rpc::seal_block(&self.files.client, request).await {
                 // Release 0.6.0 keeps no checksums of blocks, and deletes a wrong replica without one.
-                Ok(_)
-                | Err(crate::Error::Server {
-                    code: tonic::Code::Unimplemented,
-                    ..
-                }) => {}
+                Ok(_) => {}
+                Err(error) if error.is_unimplemented() => {}
                 Err(error) => return Err(error),
             }
         }

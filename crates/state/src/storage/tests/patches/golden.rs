@@ -90,7 +90,6 @@ fn the_commands_of_patched_blocks_do_not_change() {
     ];
     let offsets = [None, Some(0), Some(1), Some(2)].into_iter();
     let write = Write {
-        file: file.clone(),
         truncate: Some(0),
         ranges: offsets
             .zip(sources)
@@ -99,16 +98,9 @@ fn the_commands_of_patched_blocks_do_not_change() {
         extend_to: 9,
         amends: true,
         compacts: true,
-        clears_setuid: false,
-        is_same_save: false,
         expected: vec![(1, BlockId(2))],
         plan: plan.clone(),
-        block_checksums: Vec::new(),
-        content_crc32c: None,
-        expected_size: None,
-        seen_version: None,
-        seen_mtime_ms: 0,
-        clock_offset_ms: 0,
+        ..empty_write(file.clone())
     };
     // 1 file, 2 truncate, 3 ranges { 1 offset, 2 content, 3 staged, 4 zeros, 5 shared }, 4 extend_to, 5 amends, 6 compacts,
     // 7 expected, 8 plan
