@@ -143,6 +143,20 @@ class Restores(unittest.TestCase):
         moved, opened = (site.json("restore", "--dry-run", "--at", "then", path) for path in ("/moved", "/opened"))
         self.assertEqual((moved["without_versions"], moved["with_grants"], opened["with_other_access"]), (["/moved"], 1, ["/opened"]))
 
+    def test_a_folder_that_an_s3_tool_has_deleted_comes_back_with_its_content(self):
+        site = self.start("--bucket", "data")
+        keys = ["set/", "set/a", "set/empty/", "set/sub/b"]
+        for key in keys:
+            site.s3.put_object(Bucket="data", Key=key, Body=b"" if key.endswith("/") else b"x")
+        everything = {"Objects": [{"Key": key} for key in keys]}
+        site.s3.delete_objects(Bucket="data", Delete=everything)
+        self.assertEqual(site.attempt("restore", "/data/set").stderr, b"")
+        self.assertEqual([it["Key"] for it in site.s3.list_objects_v2(Bucket="data")["Contents"]], keys)
+        self.assertIn(b"--in-place", site.attempt("restore", "/data/set").stderr)
+        site.s3.delete_objects(Bucket="data", Delete=everything)
+        site.s3.delete_bucket(Bucket="data")
+        self.assertIn(b"was already empty", site.attempt("restore", "/data").stderr)
+
     def test_the_commands_say_when_a_full_disk_takes_the_history(self):
         site = self.start()
         site.put("/f", "good")

@@ -65,12 +65,33 @@ async fn has_expired_early(client: &Client) -> bool {
     kept < Duration::from_millis(history.keep_ms.unwrap_or(0) / 2)
 }
 
+const IN_PLACE: &str =
+    ". To bring back what this directory contained, add --in-place and a time, such as --at 10m";
+
+/// Returns whether `path` is an empty directory whose former entries are in the history.
+async fn was_emptied(client: &Client, path: &str) -> bool {
+    let is_empty = client
+        .stat_link(path)
+        .await
+        .is_ok_and(|node| is_folder(&node) && node.files == 0);
+    is_empty
+        && client
+            .deleted(path)
+            .await
+            .is_ok_and(|deleted| !deleted.is_empty())
+}
+
 /// Adds the likely next step to the `error` of an undo at `path`.
 async fn with_advice(client: &Client, path: &str, mut error: Error) -> Error {
+    if let Error::AlreadyExists(why) = &mut error
+        && client.stat_link(path).await.is_ok_and(|node| is_folder(&node))
+    {
+        why.push_str(IN_PLACE);
+    }
     if let Error::NotFound(why) | Error::Denied(why) = &mut error {
         why.push_str(match client.find(path).await {
             Ok(Some(_)) if !why.starts_with("nothing was deleted") => "",
-            Ok(Some(node)) if node.kind() == Kind::Directory => ". To bring back what this directory contained, add --in-place and a time, such as --at 10m",
+            Ok(Some(node)) if node.kind() == Kind::Directory => IN_PLACE,
             Ok(Some(node)) if node.kind() == Kind::Symlink => ". This is a symbolic link: restore the file that it points to",
             Ok(Some(_)) => ", and the history has no other content under this name. If the file was renamed, restore its former path with --at",
             _ if Path::new(path).exists() => ". This is a path on your machine: give the path in MinFS, as `minfs ls /` shows it",
@@ -182,6 +203,11 @@ impl Restore {
                     .map(|(path, failure)| format!("{path}: {failure}")),
             );
             warnings.for_each(|warning| print_error(&printable(&warning)));
+            if !self.at.is_given() && was_emptied(client, &to).await {
+                print_error(&printable(&format!(
+                    "{typed} was already empty when it was deleted{IN_PLACE}"
+                )));
+            }
             if has_same_content {
                 print_error(&printable(&format!(
                     "{typed}: the content is unchanged, because the history has no other content of this file"
