@@ -5,7 +5,7 @@ import subprocess
 import unittest
 
 import imports
-from sites import Server, own_host
+from sites import Server, own_host, servers
 
 
 class FromMinfs(imports.ImportCases, unittest.TestCase):
@@ -25,6 +25,32 @@ class FromMinfs(imports.ImportCases, unittest.TestCase):
             done = subprocess.run(**imports.command(self.site, *arguments), timeout=60)
             self.assertEqual(done.returncode, code, done)
             self.assertIn(said, done.stdout + done.stderr)
+
+    def test_a_self_signed_certificate_is_trusted_only_if_it_is_named(self):
+        host, top = own_host(), servers.local_tree({})
+        for name in ("own", "other"):
+            new = f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=s3 -addext subjectAltName=IP:{host} -keyout {name}.key -out {name}"
+            subprocess.run(new.split(), cwd=top, check=True, capture_output=True)
+        Server("--bucket", "vault", "--https-cert", top / "own", "--https-key", top / "own.key", host=host)
+        self.site.put("/to-back-up", b"x" * (1 << 20))
+        importing = imports.command(self.site, f"https://{host}:9000", "vault", "--dry-run")
+        backing_up = importing | {"args": [*importing["args"][:-4], "backup", "create", "--with-content", "s3://vault/site"]}
+        for name in ("own", "other"):
+            importing["env"] |= {"AWS_CA_BUNDLE": str(top / name), "AWS_ENDPOINT_URL": f"https://{host}:9000"}
+            for command in (importing, backing_up):
+                done = subprocess.run(**command, timeout=60)
+                self.assertEqual(done.returncode == 0, name == "own", done)
+
+    def test_a_deleted_object_goes_although_its_name_has_become_a_folder(self):
+        source = Server(MINFS_BUCKETS="turned")
+        for number in range(20):
+            source.s3.put_object(Bucket="turned", Key=f"{number}", Body=b"old")
+        self.imported(url=source.endpoint)
+        for number in range(20):
+            source.s3.delete_object(Bucket="turned", Key=f"{number}")
+            source.s3.put_object(Bucket="turned", Key=f"{number}/sub", Body=b"new")
+        self.imported("--delete", url=source.endpoint)
+        self.assertEqual(imports.described(self.site.s3, "turned"), imports.described(source.s3, "turned"))
 
     def test_a_deleted_bucket_is_reported(self):
         source = Server(MINFS_BUCKETS="gone")

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use http_body_util::BodyExt;
+use minfs_security::client_trusting;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
     ReqwestConnector,
@@ -24,6 +25,9 @@ use tokio::time::timeout;
 
 /// A request fails if no data is transferred for this long.
 const SILENCE: Duration = Duration::from_secs(30);
+
+/// The time limit for a connection, as in the library's own client.
+const CONNECT: Duration = Duration::from_secs(5);
 
 /// Substrings of the S3 error codes that are temporary, but come with status 400 or 409. The library decides about
 /// retries only by the status, so these responses are changed to 429.
@@ -76,52 +80,62 @@ impl Connector {
     }
 
     pub fn options(&self) -> ClientOptions {
-        let options = ClientOptions::new()
+        ClientOptions::new()
             .with_timeout_disabled()
             .with_read_timeout(SILENCE)
-            .with_no_system_certificates(self.bundle.is_some());
-        let bundles = self
-            .bundle
-            .iter()
-            .flat_map(|text| Certificate::from_pem_bundle(text));
-        bundles
-            .flatten()
-            .fold(options, ClientOptions::with_root_certificate)
+            .with_no_system_certificates(self.bundle.is_some())
     }
 
-    /// Builds the HTTP client for uploads. It has the library's settings, but not its timeouts.
-    fn for_uploads(&self, options: &ClientOptions) -> reqwest::Result<reqwest::Client> {
-        let is_on = |key| {
-            options
-                .get_config_value(&key)
-                .is_some_and(|value| value == "true")
-        };
-        let mut builder = reqwest::Client::builder()
-            .http1_only()
-            .danger_accept_invalid_certs(is_on(ClientConfigKey::AllowInvalidCertificates));
-        if is_on(ClientConfigKey::NoSystemCertificates) {
-            let bundle = self.bundle.as_deref().unwrap_or_default();
-            builder = builder.tls_certs_only(reqwest::Certificate::from_pem_bundle(bundle)?);
+    /// Prepares an HTTP client with the library's settings, but without its timeouts.
+    fn builder(
+        &self,
+        options: &ClientOptions,
+    ) -> Result<reqwest::ClientBuilder, Box<dyn Error + Send + Sync>> {
+        let value = |key| options.get_config_value(&key);
+        let is_on = |key| value(key).is_some_and(|value| value == "true");
+        let mut builder = reqwest::Client::builder().http1_only();
+        builder = builder
+            .user_agent("minfs")
+            .https_only(!is_on(ClientConfigKey::AllowHttp));
+        if is_on(ClientConfigKey::AllowInvalidCertificates) {
+            builder = builder.danger_accept_invalid_certs(true);
+        } else if let Some(pem) = &self.bundle {
+            builder = builder.tls_backend_preconfigured(client_trusting(&String::from_utf8_lossy(pem))?);
+        } else if is_on(ClientConfigKey::NoSystemCertificates) {
+            builder = builder.tls_certs_only([]);
         }
-        if let Some(proxy) = options.get_config_value(&ClientConfigKey::ProxyUrl) {
-            builder = builder.proxy(reqwest::Proxy::all(proxy)?);
+        if let Some(proxy) = value(ClientConfigKey::ProxyUrl) {
+            let excluded = value(ClientConfigKey::ProxyExcludes).unwrap_or_default();
+            builder =
+                builder.proxy(reqwest::Proxy::all(proxy)?.no_proxy(reqwest::NoProxy::from_string(&excluded)));
         }
-        builder.build()
+        Ok(builder)
+    }
+
+    /// Builds the HTTP client for all requests but large uploads.
+    pub fn for_requests(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        if self.bundle.is_none() {
+            return ReqwestConnector::default().connect(options);
+        }
+        // The library's client would refuse a server whose certificate is itself the trusted one.
+        let builder = self.builder(options).map_err(of_s3)?;
+        let client = builder.connect_timeout(CONNECT).read_timeout(SILENCE).build();
+        Ok(HttpClient::new(client.map_err(of_s3)?))
+    }
+}
+
+fn of_s3(error: impl Into<Box<dyn Error + Send + Sync>>) -> object_store::Error {
+    object_store::Error::Generic {
+        store: "S3",
+        source: error.into(),
     }
 }
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let library = ReqwestConnector::default().connect(options)?;
-        let uploads = self
-            .for_uploads(options)
-            .map_err(|error| object_store::Error::Generic {
-                store: "S3",
-                source: error.into(),
-            })?;
         Ok(HttpClient::new(Service {
-            library,
-            uploads,
+            library: self.for_requests(options)?,
+            uploads: self.builder(options).map_err(of_s3)?.build().map_err(of_s3)?,
             has_answered: AtomicBool::new(false),
             timeouts: AtomicU32::new(0),
         }))

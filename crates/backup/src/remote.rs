@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use minfs_net::{Backoff, with_jitter};
 use object_store::aws::{AmazonS3Builder, AwsAuthorizer, AwsCredentialProvider};
 pub use object_store::client::HttpResponse as Response;
-use object_store::client::{HttpClient, HttpConnector, HttpRequest, HttpRequestBody, ReqwestConnector};
+use object_store::client::{HttpClient, HttpRequest, HttpRequestBody};
 use reqwest::header::HeaderMap;
 use reqwest::{Method, Url};
 
@@ -137,7 +137,8 @@ impl Remote {
             builder = builder.with_credentials(renewed.clone());
         }
         let credentials = connect(builder, &settings)?.credentials().clone();
-        let mut options = Connector::new(settings.get("AWS_CA_BUNDLE"))?.options();
+        let connector = Connector::new(settings.get("AWS_CA_BUNDLE"))?;
+        let mut options = connector.options();
         if url.starts_with("http://") {
             options = options.with_allow_http(true).with_no_system_certificates(true);
         }
@@ -148,8 +149,8 @@ impl Remote {
             corrected_region: OnceLock::new(),
             credentials,
             renewed,
-            client: ReqwestConnector::default()
-                .connect(&options)
+            client: connector
+                .for_requests(&options)
                 .map_err(|error| with_causes(&error))?,
             has_answered: AtomicBool::new(false),
         })

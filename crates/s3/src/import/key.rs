@@ -79,7 +79,7 @@ async fn attempt(run: &Run, pair: &mut Pair, is_last: bool) -> Result<()> {
     for (what, error) in failures {
         run.fail(what, error).await?;
     }
-    walk.remove_others(&theirs).await
+    walk.remove_others(&theirs, is_last).await
 }
 
 async fn versions_at_source(run: &Run, key: &str) -> Result<Vec<SourceVersion>> {
@@ -333,7 +333,7 @@ impl<'a> Walk<'a> {
     }
 
     /// Deals with the imported versions that have matched none of `theirs`.
-    async fn remove_others(&self, theirs: &[SourceVersion]) -> Result<()> {
+    async fn remove_others(&self, theirs: &[SourceVersion], is_last: bool) -> Result<()> {
         let run = self.run;
         for ours in self.passed.iter().chain(self.ahead.iter().rev()) {
             let Some(record) = record_of(ours) else { continue };
@@ -350,8 +350,11 @@ impl<'a> Walk<'a> {
                 run.tell(Event::Kept(name));
                 continue;
             };
-            if let Err(error) = removed {
-                run.fail(format!("the deletion of {name}"), error).await?;
+            match removed {
+                // The import of a key below this one may just have moved the object into a directory.
+                Err(error) if error.may_pass() && !is_last => return Err(error),
+                Err(error) => run.fail(format!("the deletion of {name}"), error).await?,
+                Ok(()) => {}
             }
         }
         Ok(())
