@@ -107,8 +107,8 @@ main() {
     for port in "${data_missing[@]}"; do start_data_server "$port"; done
     await_leader
     await_data_servers
-    report
     finished=yes
+    report
 }
 
 port_taken() {

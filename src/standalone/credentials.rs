@@ -129,6 +129,16 @@ impl Credentials {
                 .map(|file| format!(" {option}{}", quoted(file)))
                 .unwrap_or_default()
         });
+        // rclone 1.60 fails if this variable names a file.
+        let without_bundle = if ca_file.is_some() {
+            "env -u AWS_CA_BUNDLE "
+        } else {
+            ""
+        };
+        let with_variables = match &self.origin {
+            Origin::File(_) => String::new(),
+            Origin::Variables([id_in, secret_in]) => format!(" that has {id_in} and {secret_in}"),
+        };
         let (relay, invite) = network
             .map(|network| {
                 let invite = format!(
@@ -154,11 +164,11 @@ S3       {endpoint}
 key      {key}
 minfs    --server {meta_server}
 {relay}{console}
-Try it in another terminal:
+Try it in another terminal{with_variables}:
 
   export AWS_ENDPOINT_URL={endpoint} {export}{aws_ca}
   aws s3 mb s3://photos
-  rclone{rclone_ca} copy ~/Pictures \":s3,provider=Other,env_auth,endpoint='{endpoint}':photos\"
+  {without_bundle}rclone{rclone_ca} copy ~/Pictures \":s3,provider=Other,env_auth,endpoint='{endpoint}':photos\"
   minfs --server {meta_server} ls -l -R /
 {invite}"
         )

@@ -413,7 +413,7 @@ def test_a_deep_check_is_not_healthy_if_it_cannot_read_a_replica():
 
 def test_the_printed_commands_name_the_ca_if_s3_listens_on_loopback():
     server("site", "--network localhost")
-    until("the commands name the CA", lambda: re.search("AWS_CA_BUNDLE=.*--ca-cert", Path("site.log").read_text(), re.S))
+    until("the commands name the CA", lambda: re.search("AWS_CA_BUNDLE=.*env -u AWS_CA_BUNDLE rclone --ca-cert", Path("site.log").read_text(), re.S))
 
 
 if __name__ == "__main__":

@@ -160,6 +160,7 @@ pub(super) async fn list(out: &mut Output, place: &BackupLocation) -> Result<(),
 
 fn print_table(out: &mut Output, backups: Vec<Listed>) {
     let mut lines = vec![["NAME", "FILES", "SIZE", "LOG ENTRY", "CONTENT", "COPIED"].map(str::to_owned)];
+    let has_unreadable = backups.iter().any(|backup| backup.manifest.is_err());
     for Listed { name, manifest } in backups {
         let found = match manifest {
             Ok(found) => found,
@@ -197,6 +198,8 @@ fn print_table(out: &mut Output, backups: Vec<Listed>) {
     // Print this note to stderr, because scripts parse the table on stdout.
     out.remark(if lines.len() > 1 {
         NO_CONTENT
+    } else if has_unreadable {
+        "no backup here can be read"
     } else {
         "no backup here is complete yet"
     });
