@@ -146,14 +146,18 @@ class Restores(unittest.TestCase):
     def test_a_folder_that_an_s3_tool_has_deleted_comes_back_with_its_content(self):
         site = self.start("--bucket", "data")
         keys = ["set/", "set/a", "set/empty/", "set/sub/b"]
-        for key in keys:
-            site.s3.put_object(Bucket="data", Key=key, Body=b"" if key.endswith("/") else b"x")
+        for key in ["set/done", *keys]:
+            site.s3.put_object(Bucket="data", Key=key, Body=b"" if key.endswith("/") else b"x", Metadata={"mode": "700"})
+            site.s3.delete_object(Bucket="data", Key="set/done")
         everything = {"Objects": [{"Key": key} for key in keys]}
         site.s3.delete_objects(Bucket="data", Delete=everything)
         self.assertEqual(site.attempt("restore", "/data/set").stderr, b"")
         self.assertEqual([it["Key"] for it in site.s3.list_objects_v2(Bucket="data")["Contents"]], keys)
+        self.assertEqual(site.s3.head_object(Bucket="data", Key="set/empty/")["Metadata"], {"mode": "700"})
         self.assertIn(b"--in-place", site.attempt("restore", "/data/set").stderr)
         site.s3.delete_objects(Bucket="data", Delete=everything)
+        self.assertFalse(site.json("restore", "/data/set", "--to", "/moved")["was_emptied"])
+        self.assertTrue(site.json("restore", "/data/set", "--to", "/again")["was_emptied"])
         site.s3.delete_bucket(Bucket="data")
         self.assertIn(b"was already empty", site.attempt("restore", "/data").stderr)
 

@@ -18,7 +18,7 @@ use crate::shared::paths::clean;
 
 /// Restore deleted files or earlier versions (point-in-time restore)
 ///
-/// Without --at, the command atomically restores the file or directory tree that was most recently deleted at PATH. If
+/// Without --at, the command restores the file or directory tree that was most recently deleted at PATH. If
 /// a file exists at PATH, it restores that file's previous content. With --at, the command restores PATH as it was at
 /// that time, without copying any data. To restore over an existing directory, add --in-place. A restore does not erase
 /// any history, so you can undo it with another restore.
@@ -68,17 +68,19 @@ async fn has_expired_early(client: &Client) -> bool {
 const IN_PLACE: &str =
     ". To bring back what this directory contained, add --in-place and a time, such as --at 10m";
 
-/// Returns whether `path` is an empty directory whose former entries are in the history.
-async fn was_emptied(client: &Client, path: &str) -> bool {
+/// Returns whether `path` has come back as an empty directory, although it may have had entries. A copy does not show
+/// that, because it has no history yet.
+async fn was_emptied(client: &Client, path: &str, is_copy: bool) -> bool {
     let is_empty = client
         .stat_link(path)
         .await
         .is_ok_and(|node| is_folder(&node) && node.files == 0);
     is_empty
-        && client
-            .deleted(path)
-            .await
-            .is_ok_and(|deleted| !deleted.is_empty())
+        && (is_copy
+            || client
+                .deleted(path)
+                .await
+                .is_ok_and(|deleted| !deleted.is_empty()))
 }
 
 /// Adds the likely next step to the `error` of an undo at `path`.
@@ -160,6 +162,7 @@ impl Restore {
             );
             failures.push((&to, Error::FailedPrecondition(why).into()));
         }
+        let is_empty = !self.at.is_given() && was_emptied(client, &to, !is_done).await;
         let at = out.style().time(then.moment().unix_ms());
         let public = exposure
             .named
@@ -176,7 +179,7 @@ impl Restore {
             "failed": Vec::from_iter(failures.iter().map(|(path, failure)| Problem::new(path.to_string(), failure))),
             "brought_back": created, "reverted": replaced, "deleted": deleted, "skipped": summary.skipped,
             "public": Vec::from_iter(public), "more_public": exposure.others, "without_versions": summary.without_versions,
-            "without_quota": without_quota,
+            "without_quota": without_quota, "was_emptied": is_empty,
             "with_grants": exposure.grants, "with_other_access": summary.with_other_access,
         });
         if self.dry_run {
@@ -203,9 +206,9 @@ impl Restore {
                     .map(|(path, failure)| format!("{path}: {failure}")),
             );
             warnings.for_each(|warning| print_error(&printable(&warning)));
-            if !self.at.is_given() && was_emptied(client, &to).await {
+            if is_empty {
                 print_error(&printable(&format!(
-                    "{typed} was already empty when it was deleted{IN_PLACE}"
+                    "{typed} was already empty at that time{IN_PLACE}"
                 )));
             }
             if has_same_content {

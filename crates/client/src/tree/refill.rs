@@ -4,14 +4,19 @@
 //! empty. The deletions that belong to it are found backwards in time: those of the same caller, without a long pause
 //! between two of them.
 
+use std::collections::BTreeMap;
+
 use futures::future::BoxFuture;
-use minfs_proto::object_keys::IMPLICIT;
+use minfs_proto::object_keys::{ATTRIBUTES, IMPLICIT};
 use minfs_proto::v1::{Copy, SetAttributes, Version};
 
 use crate::{AttributeChange, Client, MAX_OPERATIONS, Moment, Node, Operation, Outcome, Result, Target};
 
-/// A longer pause between two deletions, in milliseconds, shows that they were separate decisions.
-const MAX_PAUSE_MS: i64 = 3000;
+/// A longer pause between two deletions in a mount, in milliseconds, shows that they were separate decisions.
+const MOUNT_PAUSE_MS: i64 = 3000;
+
+/// The longest pause of an S3 tool, which lists and deletes a thousand keys at a time.
+const S3_PAUSE_MS: i64 = 15_000;
 
 /// Returns the operation that undeletes the entry whose last version at `from` was `version`.
 pub(super) fn undelete(version: &Version, from: Target, to: Target) -> Operation {
@@ -25,30 +30,41 @@ pub(super) fn undelete(version: &Version, from: Target, to: Target) -> Operation
     })
 }
 
-/// Returns whether a mount or an S3 gateway has removed the directory `node` after its last entry.
-fn was_emptied(removed: &Version, node: &Node) -> bool {
-    removed.by_rmdir || removed.deleted_files == Some(0) && node.extended.contains_key(IMPLICIT)
+/// Returns the directory of `removed`, if a mount or an S3 gateway has removed it after its last entry.
+fn emptied(removed: &Version) -> Option<&Node> {
+    let node = removed.node.as_ref()?;
+    let is_by_gateway = removed.deleted_files == Some(0) && node.extended.contains_key(IMPLICIT);
+    (removed.by_rmdir || is_by_gateway).then_some(node)
 }
 
-/// Returns the operation that brings back the S3 key of the directory `node`, which ends with a slash, if that key was
-/// deleted with the content. The deletion of the content began at `began`.
-async fn own_key(client: &Client, node: &Node, began: Moment) -> Option<Operation> {
-    let before = Moment::of_change(node.version).before();
-    if !node.extended.contains_key(IMPLICIT) || began.unix_ms() - before.unix_ms() > MAX_PAUSE_MS {
+fn child(directory: u64, name: &str) -> Target {
+    let path = name.to_owned();
+    Target { directory, path }
+}
+
+/// Returns the operation that brings back the S3 key of `folder`, which ends with a slash, if that key was deleted after
+/// the time `since_ms`.
+async fn own_key(client: &Client, folder: &Node, since_ms: i64) -> Option<Operation> {
+    let before = Moment::of_change(folder.version).before();
+    if !folder.extended.contains_key(IMPLICIT) || before.unix_ms() < since_ms {
         return None;
     }
-    let target = Target {
-        directory: node.inode,
-        path: String::new(),
-    };
-    let earlier = client.at(before).stat(target.clone()).await.ok()?;
-    let attributes = Some(AttributeChange {
-        remove_extended: vec![IMPLICIT.to_owned()],
-        ..AttributeChange::default()
-    });
-    let target = Some(target);
-    let change = Operation::SetAttributes(SetAttributes { target, attributes });
-    (!earlier.extended.contains_key(IMPLICIT)).then_some(change)
+    let earlier = client.at(before).stat(child(folder.inode, "")).await.ok()?;
+    if earlier.extended.contains_key(IMPLICIT) {
+        return None;
+    }
+    Some(Operation::SetAttributes(SetAttributes {
+        target: Some(child(folder.inode, "")),
+        attributes: Some(AttributeChange {
+            remove_extended: vec![IMPLICIT.to_owned()],
+            set_extended: earlier
+                .extended
+                .into_iter()
+                .filter(|(name, _)| name == ATTRIBUTES)
+                .collect(),
+            ..AttributeChange::default()
+        }),
+    }))
 }
 
 /// Fills the directory that has just been undeleted, and whose last version was `removed`. Returns the moment before the
@@ -56,37 +72,54 @@ async fn own_key(client: &Client, node: &Node, began: Moment) -> Option<Operatio
 pub(super) fn refill<'a>(client: &'a Client, removed: &'a Version) -> BoxFuture<'a, Result<Moment>> {
     Box::pin(async move {
         let mut began = Moment::of_change(removed.until - 1);
-        let Some(folder) = removed.node.as_ref().filter(|node| was_emptied(removed, node)) else {
-            return Ok(began);
+        let max_pause_ms = if removed.by_rmdir {
+            MOUNT_PAUSE_MS
+        } else {
+            S3_PAUSE_MS
         };
-        let child = |name: &str| Target {
-            directory: folder.inode,
-            path: name.to_owned(),
-        };
-        let mut deleted = client.deleted(child("")).await?;
-        deleted.retain(|it| it.caller == removed.caller && it.until < removed.until);
-        deleted.sort_unstable_by_key(|it| it.until);
-        let mut files = Vec::new();
-        for version in deleted.iter().rev() {
-            let last = Moment::of_change(version.until - 1);
-            let Some(node) = version
-                .node
-                .as_ref()
-                .filter(|_| began.unix_ms() - last.unix_ms() <= MAX_PAUSE_MS)
-            else {
+        // The deletions in all directories that are back, in the order of their times.
+        let mut deletions = BTreeMap::new();
+        let mut unread = emptied(removed).cloned();
+        let mut folders = Vec::new();
+        let mut operations = Vec::new();
+        let mut last_upload_ms = i64::MIN;
+        loop {
+            if let Some(folder) = unread.take() {
+                for version in client.deleted(child(folder.inode, "")).await? {
+                    if let Some(node) = version.node.clone()
+                        && version.caller == removed.caller
+                        && version.until <= began.number() + 1
+                    {
+                        deletions.insert((version.until, folder.inode, node.name.clone()), (version, node));
+                    }
+                }
+                folders.push(folder);
+            }
+            let Some(((until, directory, name), (version, node))) = deletions.pop_last() else {
                 break;
             };
-            let operation = undelete(version, child(&node.name), child(&node.name));
-            let mut first = last;
-            if !super::is_folder(node) {
-                files.push(operation);
-            } else if let Outcome::Restored(_) = client.change(operation).await? {
-                first = refill(client, version).await?;
+            let last = Moment::of_change(until - 1);
+            if began.unix_ms() - last.unix_ms() > max_pause_ms || last.unix_ms() < last_upload_ms {
+                break;
             }
-            began = Moment::of_change(began.number().min(first.number()));
+            began = last;
+            let operation = undelete(&version, child(directory, &name), child(directory, &name));
+            if !super::is_folder(&node) {
+                operations.push(operation);
+                // An upload shows that the folder was still in use, for example as a queue. In a mount it does not,
+                // because file managers write their own files into a directory while they delete it.
+                if !removed.by_rmdir {
+                    let uploaded_ms = node.mtime_ms.min(Moment::of_change(node.version).unix_ms());
+                    last_upload_ms = last_upload_ms.max(uploaded_ms);
+                }
+            } else if let Outcome::Restored(_) = client.change(operation).await? {
+                unread = emptied(&version).cloned();
+            }
         }
-        files.extend(own_key(client, folder, began).await);
-        for operations in files.chunks(MAX_OPERATIONS) {
+        for folder in &folders {
+            operations.extend(own_key(client, folder, began.unix_ms() - max_pause_ms).await);
+        }
+        for operations in operations.chunks(MAX_OPERATIONS) {
             for result in client.change_each(operations.to_vec()).await? {
                 result?;
             }
