@@ -459,7 +459,7 @@ impl Shared {
                 if known.crc32c.is_some() {
                     self.check_spare(block, ticket).await
                 } else if known.state() == State::Written && !known.is_foreign {
-                    self.check_agrees(block, ticket).await
+                    self.check_unsealed(block, ticket).await
                 } else {
                     Ok(())
                 }
@@ -503,6 +503,19 @@ impl Shared {
         Err(Status::data_loss(format!(
             "block {block} is kept: too few of its other replicas or shards match their checksum"
         )))
+    }
+
+    /// Fails unless the block of `number`, which was unsealed a moment ago, can do without this DataServer's `number`.
+    async fn check_unsealed(&self, number: BlockId, ticket: Bytes) -> Result<(), Status> {
+        self.check_agrees(number, ticket.clone()).await?;
+        // If the block was sealed meanwhile, its wrong replicas have stopped answering, and so have seemed to agree.
+        let records = self.states.as_far_as_allowed(&[number]).await;
+        let records =
+            records.ok_or_else(|| Status::unavailable("no MetaServer says whether the block is sealed"))?;
+        if records.iter().any(|known| known.crc32c.is_some()) {
+            return self.check_spare(number, ticket).await;
+        }
+        Ok(())
     }
 
     /// Fails if this DataServer's `number`, which belongs to an unsealed block, may differ from the recorded replicas or
