@@ -161,6 +161,14 @@ class Restores(unittest.TestCase):
         site.s3.delete_bucket(Bucket="data")
         self.assertIn(b"was already empty", site.attempt("restore", "/data").stderr)
 
+    def test_a_restore_says_that_erased_versions_do_not_come_back(self):
+        site = self.start("--bucket", "data")
+        site.s3.put_bucket_versioning(Bucket="data", VersioningConfiguration={"Status": "Enabled"})
+        for key in ("flat/a", "deep/sub/a"):
+            version = site.s3.put_object(Bucket="data", Key=key, Body=b"x")["VersionId"]
+            site.s3.delete_object(Bucket="data", Key=key, VersionId=version)
+            self.assertRegex(site.attempt("restore", f"/data/{key[:4]}").stderr, b"deleted by their ids|nothing was deleted")
+
     def test_the_commands_say_when_a_full_disk_takes_the_history(self):
         site = self.start()
         site.put("/f", "good")

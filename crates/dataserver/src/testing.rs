@@ -56,6 +56,9 @@ pub struct MetaServerState {
     pub cluster_id: String,
     /// The blocks whose write has ended.
     pub written: Vec<u64>,
+    /// The blocks that are sealed right after the next question about them.
+    pub being_sealed: Vec<u64>,
+    sealed: Vec<u64>,
     /// If set, this server acts as a follower and rejects heartbeats. The inner value is the leader's address to
     /// redirect to, if any.
     pub refers_to: Option<Option<String>>,
@@ -225,12 +228,18 @@ impl AdminService for Handler {
     type FollowStateStream = Self::ReadStateStream;
 
     async fn get_block_sizes(&self, request: Request<GetBlockSizesRequest>) -> Answer<GetBlockSizesResponse> {
-        let written = &self.0.lock().unwrap().written;
+        let state = &mut *self.0.lock().unwrap();
+        let sealed = state.sealed.clone();
+        let asked = |block: &mut u64| request.get_ref().block_ids.contains(block);
+        state.sealed.extend(state.being_sealed.extract_if(.., asked));
+        let written = &state.written;
         let sizes = request.get_ref().block_ids.iter().map(|block| BlockSize {
             state: match written.contains(block) {
                 true => block_size::State::Written.into(),
                 false => block_size::State::Open.into(),
             },
+            crc32c: sealed.contains(block).then_some(0),
+            inverted_crc32c: sealed.contains(block).then_some(!0),
             ..BlockSize::default()
         });
         Ok(Response::new(GetBlockSizesResponse {

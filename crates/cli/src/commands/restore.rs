@@ -6,6 +6,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use clap::Args;
 use minfs_client::tree::{Action, Mode, Plan, Step, Summary, is_folder, undo};
 use minfs_client::{Client, Error, Kind, Moment};
+use minfs_proto::object_keys::IMPLICIT;
+use minfs_proto::v1::ListObjectsRequest;
 use minfs_s3::exposure::{Exposure, has_other_access};
 use serde_json::json;
 
@@ -65,22 +67,27 @@ async fn has_expired_early(client: &Client) -> bool {
     kept < Duration::from_millis(history.keep_ms.unwrap_or(0) / 2)
 }
 
-const IN_PLACE: &str =
-    ". To bring back what this directory contained, add --in-place and a time, such as --at 10m";
+const EARLIER_TIME: &str = ". To bring back what this directory contained, give a time, such as --at 10m, and either \
+                            --in-place or a new path for --to";
 
-/// Returns whether `path` has come back as an empty directory, although it may have had entries. A copy does not show
-/// that, because it has no history yet.
-async fn was_emptied(client: &Client, path: &str, is_copy: bool) -> bool {
-    let is_empty = client
-        .stat_link(path)
-        .await
-        .is_ok_and(|node| is_folder(&node) && node.files == 0);
-    is_empty
-        && (is_copy
-            || client
-                .deleted(path)
-                .await
-                .is_ok_and(|deleted| !deleted.is_empty()))
+/// Returns whether the directory `path` has come back without content, although it may have had some. A copy does not
+/// show that, because it has no history yet.
+async fn was_emptied(client: &Client, path: &str, is_copy: bool) -> Result<bool, Error> {
+    let node = client.stat_link(path).await?;
+    if !is_folder(&node) {
+        return Ok(false);
+    }
+    // A folder that an S3 gateway has made for its keys is no content, and is not listed as an object.
+    let request = ListObjectsRequest {
+        target: Some(path.into()),
+        limit: 1,
+        ..ListObjectsRequest::default()
+    };
+    let objects = client.list_objects(request).await?;
+    if !objects.found.is_empty() || objects.next.is_some() {
+        return Ok(false);
+    }
+    Ok(is_copy || node.extended.contains_key(IMPLICIT) || !client.deleted(path).await?.is_empty())
 }
 
 /// Adds the likely next step to the `error` of an undo at `path`.
@@ -88,12 +95,12 @@ async fn with_advice(client: &Client, path: &str, mut error: Error) -> Error {
     if let Error::AlreadyExists(why) = &mut error
         && client.stat_link(path).await.is_ok_and(|node| is_folder(&node))
     {
-        why.push_str(IN_PLACE);
+        why.push_str(EARLIER_TIME);
     }
     if let Error::NotFound(why) | Error::Denied(why) = &mut error {
         why.push_str(match client.find(path).await {
             Ok(Some(_)) if !why.starts_with("nothing was deleted") => "",
-            Ok(Some(node)) if node.kind() == Kind::Directory => IN_PLACE,
+            Ok(Some(node)) if node.kind() == Kind::Directory => EARLIER_TIME,
             Ok(Some(node)) if node.kind() == Kind::Symlink => ". This is a symbolic link: restore the file that it points to",
             Ok(Some(_)) => ", and the history has no other content under this name. If the file was renamed, restore its former path with --at",
             _ if Path::new(path).exists() => ". This is a path on your machine: give the path in MinFS, as `minfs ls /` shows it",
@@ -162,7 +169,7 @@ impl Restore {
             );
             failures.push((&to, Error::FailedPrecondition(why).into()));
         }
-        let is_empty = !self.at.is_given() && was_emptied(client, &to, !is_done).await;
+        let is_empty = !self.at.is_given() && was_emptied(client, &to, !is_done).await.unwrap_or(false);
         let at = out.style().time(then.moment().unix_ms());
         let public = exposure
             .named
@@ -208,7 +215,8 @@ impl Restore {
             warnings.for_each(|warning| print_error(&printable(&warning)));
             if is_empty {
                 print_error(&printable(&format!(
-                    "{typed} was already empty at that time{IN_PLACE}"
+                    "{typed} was already empty at that time{EARLIER_TIME}. The history does not keep S3 versions \
+                     that were deleted by their ids"
                 )));
             }
             if has_same_content {
@@ -250,7 +258,7 @@ impl Restore {
             && (from != to || is_tree || is_folder(&there))
         {
             return Err(Error::AlreadyExists(format!(
-                "already exists: {to}; choose another place with --to, rename what is there, or restore with --in-place"
+                "already exists: {to}; choose another place with --to, rename what is there, or restore over the original with --in-place"
             )));
         }
         let mode = match from == to {

@@ -106,8 +106,9 @@ pub(super) fn refill<'a>(client: &'a Client, removed: &'a Version) -> BoxFuture<
             let operation = undelete(&version, child(directory, &name), child(directory, &name));
             if !super::is_folder(&node) {
                 operations.push(operation);
-                // An upload shows that the folder was still in use, for example as a queue. In a mount it does not,
-                // because file managers write their own files into a directory while they delete it.
+                // What was deleted before the last upload is no part of the folder's deletion: the folder was still in
+                // use then, for example as a queue. Mounts are exempt, because a file manager writes files such as
+                // `.DS_Store` into a directory while it deletes it.
                 if !removed.by_rmdir {
                     let uploaded_ms = node.mtime_ms.min(Moment::of_change(node.version).unix_ms());
                     last_upload_ms = last_upload_ms.max(uploaded_ms);

@@ -518,8 +518,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Fails if this DataServer's `number`, which belongs to an unsealed block, may differ from the recorded replicas or
-    /// shards.
+    /// Fails if this DataServer's `number`, which belongs to an unsealed block, differs from a recorded replica or shard,
+    /// or if none of them answers.
     async fn check_agrees(&self, number: BlockId, ticket: Bytes) -> Result<(), Status> {
         let store = self.store.clone();
         let own = blocking(move || store.read_range(number, &(0..0)).ok()?.block_crc32c()).await?;
@@ -532,7 +532,7 @@ impl Shared {
             Err(_) => return Ok(()),
         };
         let others = self.assembler.files()?.stated_checksums(located.block()).await;
-        if located.block().is_disputed || others.values().iter().any(|other| *other != own) {
+        if located.block().is_disputed || others.values() != BTreeSet::from([own]) {
             let why = format!("block {block} is kept: its replicas may differ, and it has no checksum yet");
             return Err(Status::data_loss(why));
         }

@@ -110,3 +110,24 @@ async fn without_a_meta_server_blocks_are_added_and_not_replaced() {
     assert_eq!(answers, (Ok(true), Err(Code::Unavailable), Ok(true)));
     assert_eq!(node.read(1).await.unwrap(), b"data");
 }
+
+#[tokio::test]
+async fn a_replica_is_kept_if_its_block_is_sealed_while_its_deletion_is_checked() {
+    let meta = MetaServer::start();
+    let quick = |settings: &mut Settings| settings.heartbeat_interval = Duration::from_millis(100);
+    let node = Node::with(&meta, quick).await;
+    for block in [1, 2] {
+        assert_eq!(send(&node, block, b"data").await, Ok(true));
+        meta.state().written.push(block);
+    }
+    meta.reported(node.server.id(), &[1, 2], &[]).await;
+    meta.state().being_sealed.push(1);
+    for block in [1, 2] {
+        meta.order(node.server.id(), Action::DeleteBlock, block, &[]);
+    }
+    until("the unsealed block is deleted", async || {
+        (!node.blocks().0.contains(&2)).then_some(())
+    })
+    .await;
+    assert_eq!(node.blocks().0, [1]);
+}

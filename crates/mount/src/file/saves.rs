@@ -59,8 +59,8 @@ impl Saves {
         self.last_commit = (version, patch.time.ms);
     }
 
-    /// Lets `patch` refer to the commits that this mount has completed while the patch waited for its turn. After a
-    /// rename, the servers would otherwise take them for a colleague's save.
+    /// Sets the version that `patch` is based on to this mount's last commit, if that commit ended while the patch was
+    /// waiting. If the file was renamed meanwhile, the servers would otherwise mistake that commit for a colleague's save.
     pub(super) fn include_own_commits(&self, patch: &mut Patch) {
         let (version, mtime_ms) = self.last_commit;
         if patch.write.seen_version.is_some_and(|seen| seen < version) {
