@@ -4,8 +4,8 @@
 #   scripts/bench.sh [--quick | --save | --out DIR] [OPTION...]
 #   scripts/bench.sh --verify-flush
 #
-# A full run takes about forty minutes and needs a machine that does nothing else. The results (tables, every round as
-# CSV, plots) go to target/bench, to DIR, or with --save to docs/performance. methods.md there says what is measured
+# A full run takes about forty minutes and needs a machine that does nothing else. The results (tables, and every round
+# as CSV) go to target/bench, to DIR, or with --save to docs/performance. methods.md there says what is measured
 # and how to read it. --quick checks in half a minute that everything works. --verify-flush only counts every node's
 # flushes with strace while creates are acknowledged. A full run does this, too, before it measures.
 #

@@ -3,7 +3,6 @@
 //! Begin reading at `main`, which runs these measurements:
 //!
 //! - The speed of `put` and `get`, compared with writing the same bytes to the same disk.
-//! - The memory that a DataServer uses during these transfers.
 //! - Files (`transfers`) written and read per second, compared with SeaweedFS.
 //! - S3 objects and byte ranges transferred per second, compared with MinIO (`minio`).
 //!
@@ -103,9 +102,8 @@ async fn large_files(mib: usize, rounds: usize) {
     fs::write(&file, &bytes).unwrap();
 
     let cluster = Cluster::formed(Setup::default()).await;
-    let data = DataServers::started(&cluster, 4).await;
+    let _data = DataServers::started(&cluster, 4).await;
     let servers = cluster.servers();
-    let idle: Vec<u64> = (0..4).map(|n| data.peak_memory(n)).collect();
 
     let mut took: [Vec<Duration>; 4] = Default::default();
     for round in 0..rounds {
@@ -139,14 +137,6 @@ async fn large_files(mib: usize, rounds: usize) {
             median.as_secs_f64(),
             took[0].as_secs_f64(),
             took[took.len() - 1].as_secs_f64()
-        );
-    }
-    for (n, idle) in idle.iter().enumerate() {
-        let peak = data.peak_memory(n);
-        println!(
-            "  ds-{n}: {} MiB resident at most, {} MiB before",
-            peak >> 20,
-            idle >> 20
         );
     }
 }

@@ -22,7 +22,6 @@ mod flushes;
 mod machine;
 mod minfs;
 mod operation;
-mod plot;
 mod report;
 mod results;
 mod run;
@@ -152,8 +151,6 @@ fn save(
     fs::create_dir_all(out).map_err(failed)?;
     fs::write(out.join("results.md"), report.markdown()).map_err(failed)?;
     fs::write(out.join("results.csv"), results.csv()).map_err(failed)?;
-    plot::throughput(&out.join("throughput.svg"), settings, results)?;
-    plot::ratio(&out.join("ratio.svg"), settings, results)?;
     println!("\n{}\nwritten to {}\n", report.summary(), out.display());
     Ok(())
 }

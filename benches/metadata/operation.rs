@@ -1,6 +1,6 @@
 //! The operations that are measured: their names, and the nodes that get the requests.
 //!
-//! This module has no side effects: `workload` does the operations, `report` and `plot` print their names. The order
+//! This module has no side effects: `workload` does the operations, and `report` prints their names. The order
 //! here is the order in a round. Operations that read come first. Operations that leave blocks without a report of a
 //! DataServer come last, so that the MetaServer's checks of missing replicas disturb no other operation.
 

@@ -34,10 +34,7 @@ impl Report<'_> {
         self.machine(&mut text);
         text.push_str("\n## Throughput as a multiple of etcd's\n\n");
         text.push_str(&self.summary());
-        text.push_str(
-            "\nMedian of the rounds' ratios, with the smallest and the largest.\n\n\
-             ![Operations a second](throughput.svg)\n\n![Throughput as a multiple of etcd's](ratio.svg)\n",
-        );
+        text.push_str("\nMedian of the rounds' ratios, with the smallest and the largest.\n");
         for operation in &self.settings.operations {
             self.operation(&mut text, *operation);
         }
@@ -191,7 +188,7 @@ fn range(ratio: Option<Ratio>) -> String {
 }
 
 /// A whole number with commas. A small number has one decimal place.
-pub fn thousands(number: f64) -> String {
+fn thousands(number: f64) -> String {
     if number < 100.0 && number.fract() != 0.0 {
         return format!("{number:.1}");
     }

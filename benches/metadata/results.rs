@@ -1,6 +1,6 @@
 //! The results: one row for each round, system, operation and number of clients, and the statistics of these rows.
 //!
-//! `main` adds the rows; `report` and `plot` read them. A median is over the rounds. A ratio to etcd is computed within
+//! `main` adds the rows; `report` reads them. A median is over the rounds. A ratio to etcd is computed within
 //! one round, because both systems then had the same conditions. The report shows the median of these ratios, with the
 //! smallest and the largest. This is not the ratio of two medians.
 

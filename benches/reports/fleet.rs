@@ -21,15 +21,6 @@ use crate::support::cluster::Cluster;
 const INTERVAL: Duration = Duration::from_secs(5);
 const BUSY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What all DataServers have done so far.
-#[derive(Default)]
-pub struct Counts {
-    /// The bytes of their requests.
-    pub bytes: AtomicU64,
-    pub copies: AtomicU64,
-    pub deletes: AtomicU64,
-}
-
 #[derive(Default)]
 struct Disk {
     blocks: BlockSet,
@@ -72,7 +63,8 @@ impl Disk {
 pub struct Fleet {
     /// By their addresses.
     servers: HashMap<String, (Arc<Mutex<Disk>>, AbortHandle)>,
-    pub counts: Arc<Counts>,
+    /// The bytes of all requests so far.
+    pub sent: Arc<AtomicU64>,
 }
 
 /// No process listens there: nobody asks a DataServer for anything.
@@ -83,7 +75,7 @@ fn address(host: u64, disk: u64) -> String {
 impl Fleet {
     /// Starts `count` DataServers, `per_host` on each host.
     pub async fn start(cluster: &Cluster, count: u64, per_host: u64) -> Fleet {
-        let (mut servers, counts) = (HashMap::new(), Arc::<Counts>::default());
+        let (mut servers, sent) = (HashMap::new(), Arc::<AtomicU64>::default());
         for n in 0..count {
             let (addr, disk) = (address(n / per_host, n % per_host), Arc::<Mutex<Disk>>::default());
             let heartbeat = HeartbeatRequest {
@@ -94,10 +86,10 @@ impl Fleet {
                 ..HeartbeatRequest::default()
             };
             let client = cluster.any_client().await;
-            let task = tokio::spawn(report(client, heartbeat, disk.clone(), counts.clone()));
+            let task = tokio::spawn(report(client, heartbeat, disk.clone(), sent.clone()));
             servers.insert(addr, (disk, task.abort_handle()));
         }
-        Fleet { servers, counts }
+        Fleet { servers, sent }
     }
 
     /// The DataServer at `addr` gets these blocks, which are ascending.
@@ -118,7 +110,7 @@ impl Fleet {
     }
 }
 
-async fn report(client: Client, heartbeat: HeartbeatRequest, disk: Arc<Mutex<Disk>>, counts: Arc<Counts>) {
+async fn report(client: Client, heartbeat: HeartbeatRequest, disk: Arc<Mutex<Disk>>, sent: Arc<AtomicU64>) {
     let mut list_from = None;
     for sequence in 1.. {
         let began = Instant::now();
@@ -127,9 +119,7 @@ async fn report(client: Client, heartbeat: HeartbeatRequest, disk: Arc<Mutex<Dis
             ..disk.lock().unwrap().take_changes(list_from.take())
         };
         let request = ReportBlocksRequest::new(&heartbeat, &changes);
-        counts
-            .bytes
-            .fetch_add(request.encoded_len() as u64, Ordering::Relaxed);
+        sent.fetch_add(request.encoded_len() as u64, Ordering::Relaxed);
         let answer = client
             .report_blocks(request)
             .await
@@ -139,18 +129,9 @@ async fn report(client: Client, heartbeat: HeartbeatRequest, disk: Arc<Mutex<Dis
         list_from = answer.list_from;
         let has_more = answer.has_more;
         let orders = answer.heartbeat().unwrap_or_default().commands;
-        let [removed, added] = [
-            (Action::DeleteBlock, &counts.deletes),
-            (Action::CopyBlock, &counts.copies),
-        ]
-        .map(|(action, count)| {
-            let mut blocks = Vec::from_iter(
-                orders
-                    .iter()
-                    .filter(|it| it.action() == action)
-                    .map(|it| it.block_id),
-            );
-            count.fetch_add(blocks.len() as u64, Ordering::Relaxed);
+        let [removed, added] = [Action::DeleteBlock, Action::CopyBlock].map(|action| {
+            let orders = orders.iter().filter(|it| it.action() == action);
+            let mut blocks = Vec::from_iter(orders.map(|it| it.block_id));
             blocks.sort_unstable();
             blocks
         });

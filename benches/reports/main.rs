@@ -132,13 +132,9 @@ impl Site {
     }
 
     /// Writes small files until the upkeep `is_done`. Returns how many seconds that took.
-    async fn write_until(&mut self, mut is_done: impl FnMut(&Fleet, &GetUpkeepResponse) -> bool) -> f64 {
+    async fn write_until(&mut self, mut is_done: impl FnMut(&GetUpkeepResponse) -> bool) -> f64 {
         let (client, began) = (self.cluster.client(self.leader).await, Instant::now());
-        while !client
-            .upkeep()
-            .await
-            .is_ok_and(|upkeep| is_done(&self.fleet, &upkeep))
-        {
+        while !client.upkeep().await.is_ok_and(|upkeep| is_done(&upkeep)) {
             assert!(began.elapsed() < PATIENCE, "{}", self.cluster.log(self.leader));
             for _ in 0..5 {
                 self.write(1).await;
@@ -149,23 +145,16 @@ impl Site {
     }
 
     /// Writes small files for some time, and prints the rates of that time.
-    async fn window(&mut self, name: &str, length: Duration) {
+    async fn print_load(&mut self, length: Duration) {
         let now = |site: &Site| {
-            let counts = [&site.fleet.counts.bytes, &site.fleet.counts.copies];
-            let [bytes, copies] = counts.map(|count| count.load(Ordering::Relaxed) as f64);
-            [
-                bytes * 8e-6,
-                site.cluster.processor_time(site.leader).as_secs_f64(),
-                copies,
-            ]
+            let megabits = site.fleet.sent.load(Ordering::Relaxed) as f64 * 8e-6;
+            [megabits, site.cluster.processor_time(site.leader).as_secs_f64()]
         };
         let (before, began) = (now(self), Instant::now());
-        let seconds = self.write_until(|_, _| began.elapsed() >= length).await;
+        let seconds = self.write_until(|_| began.elapsed() >= length).await;
         let after = now(self);
-        let [mbit, cores, copies] = [0, 1, 2].map(|at| (after[at] - before[at]) / seconds);
-        println!(
-            "{name}: {mbit:.3} Mbit/s of reports, {cores:.3} cores of the leader, {copies:.0} copies a second"
-        );
+        let [mbit, cores] = [0, 1].map(|at| (after[at] - before[at]) / seconds);
+        println!("while clients write: {mbit:.3} Mbit/s of reports, {cores:.3} cores of the leader");
     }
 
     /// The leader's memory without its mapped files, in bytes.
@@ -224,9 +213,9 @@ async fn measure() {
         upkeep.data_servers.iter().map(of).sum::<u64>()
     };
     let all = replicas / REPLICAS / BLOCKS_A_FILE * BLOCKS_A_FILE * REPLICAS;
-    let is_checked = |_: &Fleet, upkeep: &GetUpkeepResponse| sum(upkeep, |it| it.block_bytes / BLOCK) >= all;
+    let is_checked = |upkeep: &GetUpkeepResponse| sum(upkeep, |it| it.block_bytes / BLOCK) >= all;
     site.write_until(is_checked).await;
-    site.window("while clients write", window).await;
+    site.print_load(window).await;
 
     let (term, began) = (site.cluster.answers(leader).await.term, Instant::now());
     site.cluster.kill(leader);
@@ -237,7 +226,7 @@ async fn measure() {
         .0;
     site.write(1).await;
     println!("failover: a write after {:.1?}", began.elapsed());
-    site.write_until(|_, upkeep| sum(upkeep, |it| it.blocks) >= all)
+    site.write_until(|upkeep| sum(upkeep, |it| it.blocks) >= all)
         .await;
     println!("failover: all lists after {:.1?}", began.elapsed());
     site.write_until(is_checked).await;
@@ -247,16 +236,12 @@ async fn measure() {
         (site.heap() - empty) / replicas as f64
     );
 
-    let counts = site.fleet.counts.clone();
-    let ordered = [&counts.copies, &counts.deletes].map(|count| count.load(Ordering::Relaxed));
-    println!("copies and deletes so far, which only the balance has ordered: {ordered:?}");
     let lost = site.fleet.lose_host(per_host);
     let down = site
-        .write_until(|_, upkeep| upkeep.data_servers.iter().any(|it| it.status == "down"))
+        .write_until(|upkeep| upkeep.data_servers.iter().any(|it| it.status == "down"))
         .await;
     let first = site
-        .write_until(|_, upkeep| upkeep.repairs_running + upkeep.repairs_waiting > 0)
+        .write_until(|upkeep| upkeep.repairs_running + upkeep.repairs_waiting > 0)
         .await;
     println!("a host with {lost} replicas is down after {down:.1} s, and copies begin {first:.1} s later");
-    site.window("during the repair", window).await;
 }

@@ -44,9 +44,9 @@ def read_rate() -> float:
     return LARGE / MIB / statistics.median(seconds("sh -c 'minfs cat /bench/large >/dev/null'") for _ in range(ROUNDS))
 
 
-def request(s3: http.client.HTTPConnection, method: str, path: str, body: bytes | None = None, **headers: str) -> float:
+def request(s3: http.client.HTTPConnection, method: str, path: str, body: bytes | None = None) -> float:
     began = time.monotonic()
-    s3.request(method, path, body, headers)
+    s3.request(method, path, body)
     answer = s3.getresponse()
     said = answer.read()
     assert answer.status < 300, said
@@ -87,14 +87,6 @@ def cluster() -> None:
     print(f"coded at {(LARGE / MIB + 256) / (time.monotonic() - began):.0f} MiB/s")
     print(f"space: {on_disks() / (LARGE + 256 * MIB):.3f} times the content")
     coded = read_rate()
-
-    def from_disks() -> int:
-        return sum(of_process(server.pid, "io", "rchar") for server in servers)
-
-    s3, read = http.client.HTTPConnection("127.0.0.1", 9000), from_disks()
-    for at in range(0, LARGE - 4096, LARGE // 1000 + 1):
-        request(s3, "GET", "/bench/large", Range=f"bytes={at}-{at + 4095}")
-    print(f"a range of 4 KiB reads {(from_disks() - read) / 1000 / 1024:.0f} KiB")
     for server in servers[:2]:
         stop(server)
     degraded = read_rate()

@@ -15,7 +15,6 @@ use minfs_security::{Mode, Role};
 use tempfile::TempDir;
 
 use super::cluster::{Cluster, EVENTUALLY, Port, Setup};
-use super::memory::{Memory, memory};
 use super::process::{processor_time, program};
 use super::wait::{until, until_newest_format};
 
@@ -201,12 +200,6 @@ impl DataServers {
     /// The id of the process of DataServer `n`.
     pub fn process(&self, n: usize) -> u32 {
         self.servers[n].process.as_ref().expect("it runs").id()
-    }
-
-    /// The highest resident memory of a DataServer process so far, in bytes.
-    pub fn peak_memory(&self, n: usize) -> u64 {
-        let process = self.servers[n].process.as_ref().expect("it runs");
-        memory(process.id(), Memory::Peak)
     }
 
     /// Returns the CPU time that the process of DataServer `n` has used.
