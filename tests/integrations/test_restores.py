@@ -167,7 +167,7 @@ class Restores(unittest.TestCase):
         for key in ("flat/a", "deep/sub/a"):
             version = site.s3.put_object(Bucket="data", Key=key, Body=b"x")["VersionId"]
             site.s3.delete_object(Bucket="data", Key=key, VersionId=version)
-            self.assertRegex(site.attempt("restore", f"/data/{key[:4]}").stderr, b"deleted by their ids|nothing was deleted")
+            self.assertIn(b"deleted by their ids", site.attempt("restore", f"/data/{key[:4]}").stderr)
 
     def test_the_commands_say_when_a_full_disk_takes_the_history(self):
         site = self.start()
