@@ -9,8 +9,8 @@ use minfs_proto::v1::{Block, Finalize};
 use super::doors::{DOORS, Door};
 use super::setup;
 use super::site::{Row, Site, until_sealed};
-use crate::support::blocks::{content, read_block};
-use crate::support::cluster::{EVENTUALLY, Setup, shared_turn};
+use crate::support::blocks::{DataServers, content, read_block};
+use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::minfs::{done, got};
 use crate::support::mount::MountPoints;
 use crate::support::wait::until;
@@ -227,4 +227,41 @@ async fn a_repair_from_a_backup_says_that_a_disputed_block_stays_unreadable() {
     until_disputed(&site).await;
     let shown = doors.run(&["backup", "repair", "./backup"]).await.unwrap_err();
     assert!(shown.contains("disputed"), "{shown}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_surplus_replica_is_kept_while_no_recorded_replica_answers() {
+    let _turn = shared_turn();
+    let cluster = Cluster::formed(Setup {
+        cluster: "{ default_replication: 1 }",
+        ..setup()
+    })
+    .await;
+    let client = cluster.any_client().await;
+    let mut data = DataServers::new(cluster.servers(), 3);
+    // The first DataServer sends heartbeats, but nobody listens at the address that it advertises.
+    data.start_with(0, &["--advertise", &data.addr(2)]);
+    data.alive(&client, 1).await;
+    let allocated = client.allocate("/f", 100_000).await.unwrap();
+    let block = allocated.blocks[0].id;
+    data.start(1);
+    data.alive(&client, 2).await;
+    for n in [0, 1] {
+        let (server, bytes) = (peer(&data.addr(n)), content(1, 100_000));
+        let written = write(&server, metadata(block, &[]), &bytes).await;
+        assert!(written.unwrap().success);
+    }
+    let finalize = Finalize {
+        target: Some("/f".into()),
+        inode: allocated.inode,
+        first_block: block,
+        size: 100_000,
+        ..Finalize::default()
+    };
+    client.change(Operation::Finalize(finalize)).await.unwrap();
+    until("the deletion is refused", 3 * EVENTUALLY, async || {
+        data.log(1).contains("is kept").then_some(())
+    })
+    .await;
+    assert!(data.blocks(1).contains_key(&block));
 }
