@@ -29,9 +29,9 @@ class FromMinfs(imports.ImportCases, unittest.TestCase):
     def test_a_self_signed_certificate_is_trusted_only_if_it_is_named(self):
         host, top = own_host(), servers.local_tree({})
         for name in ("own", "other"):
-            new = f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=s3 -addext subjectAltName=IP:{host} -keyout {name}.key -out {name}"
+            new = f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN={host} -keyout {name}.key -out {name}"
             subprocess.run(new.split(), cwd=top, check=True, capture_output=True)
-        Server("--bucket", "vault", "--https-cert", top / "own", "--https-key", top / "own.key", host=host)
+        source = Server("--bucket", "vault", "--https-cert", top / "own", "--https-key", top / "own.key", host=host)
         self.site.put("/to-back-up", b"x" * (1 << 20))
         importing = imports.command(self.site, f"https://{host}:9000", "vault", "--dry-run")
         backing_up = importing | {"args": [*importing["args"][:-4], "backup", "create", "--with-content", "s3://vault/site"]}
@@ -40,6 +40,12 @@ class FromMinfs(imports.ImportCases, unittest.TestCase):
             for command in (importing, backing_up):
                 done = subprocess.run(**command, timeout=60)
                 self.assertEqual(done.returncode == 0, name == "own", done)
+        del importing["env"]["AWS_CA_BUNDLE"]
+        self.assertIn("AWS_CA_BUNDLE", subprocess.run(**importing, timeout=60).stdout)
+        self.assertIn("only HTTPS", subprocess.run(**imports.command(self.site, f"http://{host}:9000"), timeout=60).stdout)
+        source.put("/vault/shared", "text")
+        (top / "key").write_text("id secret")
+        self.assertRegex(source.minfs("share", "--key-file", top / "key", "--endpoint", host, "/vault/shared"), b"^https://")
 
     def test_a_deleted_object_goes_although_its_name_has_become_a_folder(self):
         source = Server(MINFS_BUCKETS="turned")

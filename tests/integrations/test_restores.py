@@ -155,16 +155,20 @@ class Restores(unittest.TestCase):
         self.assertEqual([it["Key"] for it in site.s3.list_objects_v2(Bucket="data")["Contents"]], keys)
         self.assertEqual(site.s3.head_object(Bucket="data", Key="set/empty/")["Metadata"], {"mode": "700"})
         self.assertIn(b"--in-place", site.attempt("restore", "/data/set").stderr)
+        self.assertIn(b"itself was not deleted", site.attempt("restore", "/data").stderr)
         site.s3.delete_objects(Bucket="data", Delete=everything)
         self.assertFalse(site.json("restore", "/data/set", "--to", "/moved")["was_emptied"])
         self.assertTrue(site.json("restore", "/data/set", "--to", "/again")["was_emptied"])
         site.s3.delete_bucket(Bucket="data")
-        self.assertIn(b"was already empty", site.attempt("restore", "/data").stderr)
+        self.assertIn(b"had no files", site.attempt("restore", "/data").stderr)
 
     def test_a_restore_says_that_erased_versions_do_not_come_back(self):
         site = self.start("--bucket", "data")
         site.s3.put_bucket_versioning(Bucket="data", VersioningConfiguration={"Status": "Enabled"})
-        for key in ("flat/a", "deep/sub/a"):
+        site.minfs("mkdir", "-p", "/data/deep/empty")
+        site.minfs("rm", "-r", "/data/deep")
+        self.assertTrue(site.json("restore", "/data/deep")["was_emptied"])
+        for key in ("flat/a", "more/sub/a"):
             version = site.s3.put_object(Bucket="data", Key=key, Body=b"x")["VersionId"]
             site.s3.delete_object(Bucket="data", Key=key, VersionId=version)
             self.assertIn(b"deleted by their ids", site.attempt("restore", f"/data/{key[:4]}").stderr)

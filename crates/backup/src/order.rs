@@ -239,7 +239,7 @@ impl BackupLocation {
             let manifests: Vec<_> = readable.filter(|it| it.is_intact()).cloned().collect();
             newer.extend(rival_of(&chosen.cluster, &manifests).filter(|_| name.is_none()).map(|rival| {
                 format!(
-                    "Two clusters write to this place, and one may be a rehearsal. The newest backup of the other one is {}.",
+                    "Another cluster, perhaps a rehearsal, has written to this place, too. Its newest backup is {}.",
                     rival.name
                 )
             }));

@@ -41,7 +41,13 @@ pub struct Failure {
 
 impl Failure {
     fn unanswered(error: impl std::error::Error + 'static) -> Self {
-        let message = format!("the source does not answer: {}", with_causes(&error));
+        let mut message = format!("the source does not answer: {}", with_causes(&error));
+        let is_untrusted = message.contains("UnknownIssuer") || message.contains("CaUsedAsEndEntity");
+        if is_untrusted {
+            message.push_str(
+                ". To trust its certificate, set AWS_CA_BUNDLE to the file with that certificate or its CA",
+            );
+        }
         Failure {
             message,
             ..Failure::default()
@@ -55,7 +61,9 @@ impl Failure {
         let code = first_element(&text, "Code")
             .or(head.status.canonical_reason())
             .unwrap_or_default();
+        // A server with TLS answers a request without TLS in plain text.
         let detail = first_element(&text, "Message")
+            .or(Some(text.trim()).filter(|it| it.contains("HTTPS")))
             .map(|it| format!(": {it:.300}"))
             .unwrap_or_default();
         let in_header = head

@@ -22,7 +22,7 @@ use rustls::client::Resumption;
 use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ServerConfig};
 use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
 
@@ -221,6 +221,15 @@ pub(crate) fn hosts(certificate: &CertificateDer<'_>) -> Vec<String> {
             _ => None,
         });
     hosts.collect()
+}
+
+/// The host in the common name of a certificate that has no subject alternative names. OpenSSL accepts such a
+/// certificate for that host, but rustls does not.
+pub(crate) fn host_in_common_name(certificate: &CertificateDer<'_>) -> Option<ServerName<'static>> {
+    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+    let name = parsed.subject().iter_common_name().next()?.as_str().ok()?;
+    let host = ServerName::try_from(name.to_owned()).ok();
+    host.filter(|_| matches!(parsed.subject_alternative_name(), Ok(None)))
 }
 
 pub(crate) fn expiry(certificate: &CertificateDer<'_>) -> Option<SystemTime> {

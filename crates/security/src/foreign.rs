@@ -9,7 +9,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 
-use crate::certificates::provider;
+use crate::certificates::{host_in_common_name, provider};
 
 /// Builds the TLS configuration for a client that trusts only the certificates in the text `pem`.
 ///
@@ -32,7 +32,7 @@ pub fn client_trusting(pem: &str) -> Result<ClientConfig, String> {
 /// A verifier that also accepts a self-signed server certificate, if exactly that certificate is trusted.
 ///
 /// `openssl req -x509` marks its certificate as a CA certificate, and webpki refuses such a certificate for a server.
-/// OpenSSL and Go accept it, so this verifier does too.
+/// OpenSSL and Go accept it, so this verifier does too. As in OpenSSL, its common name may name the host.
 #[derive(Debug)]
 struct AlsoSelfSigned {
     chains: Arc<WebPkiServerVerifier>,
@@ -48,20 +48,24 @@ impl ServerCertVerifier for AlsoSelfSigned {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        match self
+        let verified = self
             .chains
-            .verify_server_cert(certificate, intermediates, name, ocsp, now)
-        {
-            // The validity dates need no check here, because webpki checks them before it reports this error.
-            Err(rustls::Error::InvalidCertificate(CertificateError::Other(why)))
-                if why.0.downcast_ref() == Some(&webpki::Error::CaUsedAsEndEntity)
-                    && self.trusted.contains(certificate) =>
-            {
-                verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
-                Ok(ServerCertVerified::assertion())
+            .verify_server_cert(certificate, intermediates, name, ocsp, now);
+        // The validity dates need no check here, because webpki checks them before it reports either of these errors.
+        let may_be_accepted = match &verified {
+            Err(rustls::Error::InvalidCertificate(CertificateError::Other(why))) => {
+                why.0.downcast_ref() == Some(&webpki::Error::CaUsedAsEndEntity)
             }
-            verified => verified,
+            Err(rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. })) => true,
+            _ => false,
+        };
+        if !may_be_accepted || !self.trusted.contains(certificate) {
+            return verified;
         }
+        if host_in_common_name(certificate).is_none_or(|host| host != *name) {
+            verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
+        }
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -94,16 +98,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_of_a_ca_serves_only_if_it_is_trusted_itself_valid_and_for_the_host() {
+    fn a_self_signed_certificate_serves_only_if_it_is_trusted_itself_valid_and_for_the_host() {
+        let is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        check(is_ca, &["id.example"], "other.example");
+        check(is_ca, &[], "id.example");
+        check(rcgen::IsCa::ExplicitNoCa, &[], "id.example");
+    }
+
+    fn check(is_ca: rcgen::IsCa, hosts: &[&str], common_name: &str) {
         let [trusted, other] = [(); 2].map(|()| {
-            let mut fields = rcgen::CertificateParams::new(["id.example".to_owned()]).unwrap();
-            fields.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+            let hosts = Vec::from_iter(hosts.iter().map(ToString::to_string));
+            let mut fields = rcgen::CertificateParams::new(hosts).unwrap();
+            fields.is_ca = is_ca;
             fields.not_after = rcgen::date_time_ymd(2030, 1, 1);
-            fields
-                .self_signed(&rcgen::KeyPair::generate().unwrap())
-                .unwrap()
-                .der()
-                .clone()
+            let subject = &mut fields.distinguished_name;
+            subject.push(rcgen::DnType::CommonName, common_name);
+            let key = rcgen::KeyPair::generate().unwrap();
+            fields.self_signed(&key).unwrap().der().clone()
         });
         let mut roots = RootCertStore::empty();
         roots.add(trusted.clone()).unwrap();

@@ -15,7 +15,8 @@ use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::certificates::{
-    TlsError, hosts, invalid, read, read_chain, read_private_key, server_without_clients, validity,
+    TlsError, host_in_common_name, hosts, invalid, read, read_chain, read_private_key,
+    server_without_clients, validity,
 };
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -56,7 +57,7 @@ impl Served {
         let certificate = chain[0].clone();
         let valid =
             validity(&certificate).ok_or_else(|| invalid(chain_file, "the certificate is damaged"))?;
-        if hosts(&certificate).is_empty() {
+        if hosts(&certificate).is_empty() && host_in_common_name(&certificate).is_none() {
             let what = "its first certificate names no host: give the file that begins with the server's own, such as fullchain.pem";
             return Err(invalid(chain_file, what));
         }
@@ -95,7 +96,10 @@ impl Served {
     }
 
     fn is_for(&self, host: &str) -> bool {
-        crate::hosts::allows(&self.certificate, host)
+        match host_in_common_name(&self.certificate) {
+            Some(only) => only.to_str().eq_ignore_ascii_case(host),
+            None => crate::hosts::allows(&self.certificate, host),
+        }
     }
 
     /// Returns the first host of this certificate that the certificate `new` does not cover.

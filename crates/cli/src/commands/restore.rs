@@ -6,7 +6,6 @@ use std::time::{Duration, UNIX_EPOCH};
 use clap::Args;
 use minfs_client::tree::{Action, Mode, Plan, Step, Summary, is_folder, undo};
 use minfs_client::{Client, Error, Kind, Moment};
-use minfs_proto::object_keys::IMPLICIT;
 use minfs_proto::v1::ListObjectsRequest;
 use minfs_s3::exposure::{Exposure, has_other_access};
 use serde_json::json;
@@ -67,27 +66,22 @@ async fn has_expired_early(client: &Client) -> bool {
     kept < Duration::from_millis(history.keep_ms.unwrap_or(0) / 2)
 }
 
-const EARLIER_TIME: &str = ". To bring back what this directory contained, give a time, such as --at 10m, and either \
-                            --in-place or a new path for --to";
+const EARLIER_TIME: &str = ". To bring back what this directory contained, add --at with a time before that was deleted, \
+                            and either --in-place or a new path for --to. `minfs ls -l --deleted` shows such times";
 
-/// Returns whether the directory `path` has come back without content, although it may have had some. A copy does not
-/// show that, because it has no history yet.
-async fn was_emptied(client: &Client, path: &str, is_copy: bool) -> Result<bool, Error> {
-    let node = client.stat_link(path).await?;
-    if !is_folder(&node) {
-        return Ok(false);
+/// Returns whether `path` is a directory that has no file at any depth.
+async fn has_no_files(client: &Client, path: &str) -> bool {
+    let node = client.stat_link(path).await;
+    if !node.is_ok_and(|node| is_folder(&node) && node.size == 0) {
+        return false;
     }
-    // A folder that an S3 gateway has made for its keys is no content, and is not listed as an object.
     let request = ListObjectsRequest {
         target: Some(path.into()),
-        limit: 1,
+        limit: 1000,
         ..ListObjectsRequest::default()
     };
-    let objects = client.list_objects(request).await?;
-    if !objects.found.is_empty() || objects.next.is_some() {
-        return Ok(false);
-    }
-    Ok(is_copy || node.extended.contains_key(IMPLICIT) || !client.deleted(path).await?.is_empty())
+    let listed = client.list_objects(request).await;
+    listed.is_ok_and(|page| page.next.is_none() && page.found.iter().all(|it| it.key.ends_with('/')))
 }
 
 /// Adds the likely next step to the `error` of an undo at `path`.
@@ -98,8 +92,12 @@ async fn with_advice(client: &Client, path: &str, mut error: Error) -> Error {
         why.push_str(EARLIER_TIME);
     }
     if let Error::NotFound(why) | Error::Denied(why) = &mut error {
-        why.push_str(match client.find(path).await {
-            Ok(Some(_)) if !why.starts_with("nothing was deleted") => "",
+        let (found, is_unknown) = (client.find(path).await, why.starts_with("nothing was deleted"));
+        if is_unknown && matches!(&found, Ok(Some(node)) if node.kind() == Kind::Directory) {
+            *why = format!("the directory {path} itself was not deleted");
+        }
+        why.push_str(match found {
+            Ok(Some(_)) if !is_unknown => "",
             Ok(Some(node)) if node.kind() == Kind::Directory => EARLIER_TIME,
             Ok(Some(node)) if node.kind() == Kind::Symlink => ". This is a symbolic link: restore the file that it points to",
             Ok(Some(_)) => ", and the history has no other content under this name. If the file was renamed, restore its former path with --at",
@@ -107,7 +105,7 @@ async fn with_advice(client: &Client, path: &str, mut error: Error) -> Error {
             _ if why.starts_with("parent directory not found") => ". If that directory was deleted, restore it, or add a time, such as --at 10m",
             _ => "",
         });
-        if why.starts_with("nothing was deleted") && has_expired_early(client).await {
+        if is_unknown && has_expired_early(client).await {
             why.push_str(". The history is shorter than `history.keep`, which happens when the disks are nearly full (`history.min_free`)");
         }
     }
@@ -169,7 +167,7 @@ impl Restore {
             );
             failures.push((&to, Error::FailedPrecondition(why).into()));
         }
-        let is_empty = !self.at.is_given() && was_emptied(client, &to, !is_done).await.unwrap_or(false);
+        let is_empty = !self.at.is_given() && has_no_files(client, &to).await;
         let at = out.style().time(then.moment().unix_ms());
         let public = exposure
             .named
@@ -214,9 +212,12 @@ impl Restore {
             );
             warnings.for_each(|warning| print_error(&printable(&warning)));
             if is_empty {
+                let advice = match is_done || from == to {
+                    true => EARLIER_TIME,
+                    false => ". Restore it without --to, or add --at with an earlier time",
+                };
                 print_error(&printable(&format!(
-                    "{typed} was already empty at that time{EARLIER_TIME}. The history does not keep S3 versions \
-                     that were deleted by their ids"
+                    "{from} had no files at that time{advice}. The history does not keep S3 versions that were deleted by their ids"
                 )));
             }
             if has_same_content {

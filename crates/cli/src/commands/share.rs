@@ -71,7 +71,7 @@ impl Share {
         }
         let object = object_of(&path, &root)?;
         let (endpoint, key) = self.gateway(client, profile).await?;
-        let ((scheme, host), now) = (endpoint.parts(), Utc::now());
+        let ((mut scheme, host), now) = (endpoint.parts(), Utc::now());
         let link = Link {
             host,
             object: &object,
@@ -81,7 +81,7 @@ impl Share {
         };
         let target = link.sign(&key);
         if !endpoint.is_https {
-            check(&endpoint, &target, out).await?;
+            scheme = check(&endpoint, &target, out).await?;
         }
         let url = format!("{scheme}://{host}{target}");
         let ends = out
@@ -165,8 +165,8 @@ fn object_of(path: &str, root: &str) -> Result<String, Error> {
 }
 
 /// Tests the link, and fails if the gateway rejects it. An unreachable gateway causes only a warning, because it may be
-/// reachable from the recipient's network.
-async fn check(endpoint: &Endpoint, target: &str, out: &Output) -> Result<(), Failure> {
+/// reachable from the recipient's network. Returns the URL scheme that the gateway expects.
+async fn check(endpoint: &Endpoint, target: &str, out: &Output) -> Result<&'static str, Failure> {
     let (address, host) = (&endpoint.address, endpoint.parts().1);
     match endpoint::get(address, host, target, "Range: bytes=0-0\r\n", endpoint::WITHIN).await {
         Ok((status @ (403 | 404), answer)) => {
@@ -183,10 +183,11 @@ async fn check(endpoint: &Endpoint, target: &str, out: &Output) -> Result<(), Fa
                 )),
             }))
         }
-        Ok(_) => Ok(()),
+        Ok((400, answer)) if answer.contains("HTTPS") => Ok("https"),
+        Ok(_) => Ok("http"),
         Err(error) => {
             out.remark(printable(&format!("the link was not tried: {address}: {error}")));
-            Ok(())
+            Ok("http")
         }
     }
 }
