@@ -1,9 +1,9 @@
 //! SeaweedFS for comparison: a master, four volume servers and a filer on this machine, three copies of each file. It
 //! acknowledges a file before the file is flushed.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::Write;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use reqwest::Client;
 use tempfile::TempDir;
 
 use super::support::cluster::Port;
-use super::support::process::{Running, processor_time};
+use super::support::process::{Logged, Running, processor_time};
 use super::support::wait::until;
 
 /// The servers use a second port, for gRPC.
@@ -67,7 +67,6 @@ impl Seaweed {
         self.ports.push(port);
         let dir = self.dir.path().join(number.to_string());
         fs::create_dir(&dir).unwrap();
-        let log = File::create(dir.with_extension("log")).unwrap();
         let process = Command::new(weed)
             .args([kind, "-ip=127.0.0.1"])
             .arg(format!("-port={number}"))
@@ -75,12 +74,8 @@ impl Seaweed {
             .args(data.map(|data| format!("-{data}={}", dir.display())))
             .args(arguments)
             .current_dir(self.dir.path())
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn()
-            .map(Running);
-        self.processes.push(process.unwrap());
+            .spawn_logged(&dir.with_extension("log"));
+        self.processes.push(Running(process));
         number
     }
 

@@ -3,11 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
 use minfs_proto::dfs::{
     CreateNodeRequest, DeleteNodeRequest, FileType, FinalizeWriteRequest, GetBlockLocationsRequest,
     GetBlockLocationsResponse, GetNodeInfoRequest, ListDirectoryRequest, StatInfo,
 };
 use tonic::Code;
+use tonic::transport::Channel;
 
 use crate::support::cluster::{Cluster, Setup, shared_turn};
 use crate::support::data_servers::{Fleet, addresses};
@@ -76,13 +78,11 @@ async fn an_old_client_works_through_a_follower() {
     let stat = |path: &str| GetNodeInfoRequest {
         path: path.to_owned(),
     };
-    let info = meta
-        .get_node_info(stat(&path))
-        .await
-        .unwrap()
-        .into_inner()
-        .stat_info
-        .unwrap();
+    let info_of = async |meta: &mut MetaServerServiceClient<Channel>, path: &str| {
+        let answer = meta.get_node_info(stat(path)).await.unwrap();
+        answer.into_inner().stat_info.unwrap()
+    };
+    let info = info_of(&mut meta, &path).await;
     assert_eq!(
         (info.path.as_str(), info.size, info.r#type(), &info.md5),
         (path.as_str(), size, FileType::File, &md5)
@@ -129,13 +129,7 @@ async fn an_old_client_works_through_a_follower() {
         (entry.path.as_str(), entry.size, entry.replica_data.len()),
         (path.as_str(), size, 0)
     );
-    let directory = meta
-        .get_node_info(stat("/photos"))
-        .await
-        .unwrap()
-        .into_inner()
-        .stat_info
-        .unwrap();
+    let directory = info_of(&mut meta, "/photos").await;
     assert_eq!((directory.size, directory.r#type()), (size, FileType::Directory));
 
     // No DataServer sends a heartbeat, and the leader is killed. The new leader still knows all DataServers.
@@ -171,13 +165,7 @@ async fn an_old_client_works_through_a_follower() {
             Code::NotFound
         );
     }
-    let directory = meta
-        .get_node_info(stat("/photos"))
-        .await
-        .unwrap()
-        .into_inner()
-        .stat_info
-        .unwrap();
+    let directory = info_of(&mut meta, "/photos").await;
     assert_eq!(directory.size, 0);
 }
 

@@ -1,9 +1,9 @@
 //! Runs real `dataserver` processes for a test [`Cluster`], and inspects the block files on their disks.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::time::Duration;
 
 use minfs_client::Client;
@@ -15,7 +15,7 @@ use minfs_security::{Mode, Role};
 use tempfile::TempDir;
 
 use super::cluster::{Cluster, EVENTUALLY, Port, Setup};
-use super::process::{processor_time, program};
+use super::process::{Logged, processor_time, program};
 use super::wait::{until, until_newest_format};
 
 /// Returns a configuration with short timeouts, so that a DataServer is declared lost after seconds instead of minutes.
@@ -112,11 +112,6 @@ impl DataServers {
     pub fn start_with(&mut self, n: usize, arguments: &[&str]) {
         let server = &mut self.servers[n];
         assert!(server.process.is_none(), "{} runs already", server.id);
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(&server.log)
-            .unwrap();
         let rescan = (!arguments.contains(&"--rescan-interval")).then_some(["--rescan-interval", "1s"]);
         let child = Command::new(&self.binary)
             .args(["--port", &server.port.number.to_string()])
@@ -127,11 +122,7 @@ impl DataServers {
             .arg(&server.data)
             .env_remove("RUST_LOG")
             .envs(server.environment.iter().cloned())
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn()
-            .unwrap();
+            .spawn_logged(&server.log);
         server.process = Some(child);
     }
 

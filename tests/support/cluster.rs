@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
 
 use minfs_client::{Client, Options, Source};
@@ -28,7 +28,7 @@ use minfs_security::{Authority, Identity, Mode, Role as Who, Settings, Tls};
 use tempfile::TempDir;
 use tonic::transport::Channel;
 
-use super::process::{self, Signal, processor_time, program};
+use super::process::{self, Logged, Signal, processor_time, program};
 #[allow(unused_imports, reason = "not every test program takes turns")]
 pub use super::turns::{Turn, shared_turn, turn};
 use super::wait::{until, until_newest_format};
@@ -473,7 +473,6 @@ impl Cluster {
             (node.grpc_addr, node.raft_addr) = (address.grpc_addr, address.raft_addr);
             node.ports = address.ports;
         }
-        let log = File::options().create(true).append(true).open(&node.log).unwrap();
         let binary = &node.binary;
         let mut command = match &node.namespace {
             None => Command::new(binary),
@@ -494,11 +493,7 @@ impl Cluster {
             .env_remove("RUST_LOG")
             .envs(node.environment.iter().map(|(name, value)| (name, value)))
             .current_dir(self.dir.path())
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn()
-            .unwrap();
+            .spawn_logged(&node.log);
         node.process = Some(child);
         node.exit = None;
     }

@@ -1,16 +1,15 @@
 //! A real etcd process for one test. It uses free loopback ports and a temporary data directory. It is killed by its
 //! process id when the test ends, also when the test fails.
 
-use std::fs::File;
 use std::net::TcpListener;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::time::Duration;
 
 use etcd_client::{Client, ConnectOptions};
 use tempfile::TempDir;
 
-use super::process::{self, Signal};
+use super::process::{self, Logged, Signal};
 use super::skip::skip;
 use super::wait::until;
 
@@ -67,41 +66,18 @@ impl Etcd {
         assert!(self.process.is_none(), "etcd runs already");
         let client_url = format!("http://{}", self.endpoint());
         let peer_url = format!("http://127.0.0.1:{}", self.peer_port);
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.dir.path().join("log"))
-            .unwrap();
         // With a short election timeout, etcd starts fast and permits leases of 1 s.
         let child = Command::new("etcd")
-            .args([
-                "--name",
-                "test",
-                "--heartbeat-interval",
-                "20",
-                "--election-timeout",
-                "200",
-            ])
-            .args([
-                "--listen-client-urls",
-                &client_url,
-                "--advertise-client-urls",
-                &client_url,
-            ])
-            .args([
-                "--listen-peer-urls",
-                &peer_url,
-                "--initial-advertise-peer-urls",
-                &peer_url,
-            ])
+            .args(["--name", "test"])
+            .args(["--heartbeat-interval", "20", "--election-timeout", "200"])
+            .args(["--listen-client-urls", &client_url])
+            .args(["--advertise-client-urls", &client_url])
+            .args(["--listen-peer-urls", &peer_url])
+            .args(["--initial-advertise-peer-urls", &peer_url])
             .args(["--initial-cluster", &format!("test={peer_url}")])
             .arg("--data-dir")
             .arg(self.data_dir())
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn()
-            .unwrap();
+            .spawn_logged(&self.dir.path().join("log"));
         self.process = Some(child);
         until("etcd answers", Duration::from_secs(30), async || {
             if self.process.as_mut().unwrap().try_wait().unwrap().is_some() {

@@ -1,9 +1,9 @@
 //! Locates the programs that tests start, sends signals to their processes, and measures their CPU time.
 
-use std::fs;
+use std::fs::{self, File};
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 pub use rustix::process::Signal;
@@ -30,6 +30,19 @@ impl Drop for Running {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
+    }
+}
+
+pub trait Logged {
+    /// Starts the command without input, and appends all its output to the file `log`.
+    fn spawn_logged(&mut self, log: &Path) -> Child;
+}
+
+impl Logged for Command {
+    fn spawn_logged(&mut self, log: &Path) -> Child {
+        let log = File::options().create(true).append(true).open(log).unwrap();
+        self.stdin(Stdio::null()).stdout(log.try_clone().unwrap());
+        self.stderr(log).spawn().unwrap()
     }
 }
 

@@ -1,15 +1,16 @@
 //! Runs a real Prometheus for one test, with the configuration and the alerts from `ops/`. It scrapes the servers
 //! several times a second, and alerts fire without delay.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 
 use serde_json::Value;
 use tempfile::TempDir;
 
 use super::cluster::{EVENTUALLY, Port};
 use super::http::get;
+use super::process::Logged;
 use super::skip::skip;
 use super::wait::until;
 
@@ -59,16 +60,11 @@ impl Prometheus {
 
         let port = Port::free();
         let addr = format!("127.0.0.1:{}", port.number);
-        let log = File::create(dir.path().join("log")).unwrap();
         let process = Command::new("prometheus")
             .args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"])
             .arg(format!("--web.listen-address={addr}"))
             .current_dir(dir.path())
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn()
-            .unwrap();
+            .spawn_logged(&dir.path().join("log"));
         let prometheus = Prometheus {
             dir,
             addr,

@@ -19,11 +19,9 @@ const PATH: &str = "/bucket/set/Replicated";
 
 /// Stores a file whose last block is right only in the replicas with the positions `right`. Returns that block, and the
 /// operation that completes the file without any checksum.
-async fn store(site: &Site, right: &[usize]) -> (Block, Finalize) {
-    done(&site.cluster.servers(), &["mkdir", "/bucket/set"]);
-    let bytes = Row::Replicated.bytes();
-    let mut allocated = site.client.allocate(PATH, bytes.len() as u64).await.unwrap();
-    let mut rest = &bytes[..];
+pub(super) async fn store_at(site: &Site, path: &str, bytes: &[u8], right: &[usize]) -> (Block, Finalize) {
+    let mut allocated = site.client.allocate(path, bytes.len() as u64).await.unwrap();
+    let mut rest = bytes;
     for block in &allocated.blocks {
         let part = rest.split_off(..rest.len().min(block.size as usize)).unwrap();
         for (n, addr) in block.locations.iter().enumerate() {
@@ -32,22 +30,23 @@ async fn store(site: &Site, right: &[usize]) -> (Block, Finalize) {
             } else {
                 part
             };
-            assert!(
-                write(&peer(addr), metadata(block.id, &[addr]), data)
-                    .await
-                    .unwrap()
-                    .success
-            );
+            let written = write(&peer(addr), metadata(block.id, &[addr]), data).await;
+            assert!(written.unwrap().success);
         }
     }
     let finalize = Finalize {
-        target: Some(PATH.into()),
+        target: Some(path.into()),
         inode: allocated.inode,
         first_block: allocated.blocks[0].id,
         size: bytes.len() as u64,
         ..Finalize::default()
     };
     (allocated.blocks.pop().unwrap(), finalize)
+}
+
+async fn store(site: &Site, right: &[usize]) -> (Block, Finalize) {
+    done(&site.cluster.servers(), &["mkdir", "/bucket/set"]);
+    store_at(site, PATH, &Row::Replicated.bytes(), right).await
 }
 
 fn md5() -> String {

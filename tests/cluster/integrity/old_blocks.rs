@@ -2,10 +2,9 @@
 
 use minfs_client::Operation;
 use minfs_client::files::{Files, TransferOptions};
-use minfs_dataserver::testing::{metadata, peer, write};
-use minfs_proto::v1::Finalize;
 use tonic::Code;
 
+use super::disputes::store_at;
 use super::setup;
 use super::site::{SERVERS, Site, until_sealed};
 use crate::support::blocks::{content, read_block};
@@ -87,30 +86,9 @@ async fn the_checksum_of_a_file_of_the_former_release_overrules_its_replicas() {
     let mut finalizes = Vec::new();
     for (count, wrong) in cases {
         let (path, bytes) = (format!("/{count}-{wrong}"), content(1, count * BLOCK));
-        let allocated = site.client.allocate(&path, bytes.len() as u64).await.unwrap();
-        for (index, (block, right)) in allocated.blocks.iter().zip(bytes.chunks(BLOCK)).enumerate() {
-            for (n, addr) in block.locations.iter().enumerate() {
-                let data = if index + 1 == count && n < wrong {
-                    &content(2, BLOCK)
-                } else {
-                    right
-                };
-                assert!(
-                    write(&peer(addr), metadata(block.id, &[addr]), data)
-                        .await
-                        .unwrap()
-                        .success
-                );
-            }
-        }
-        finalizes.push(Operation::Finalize(Finalize {
-            target: Some(path.as_str().into()),
-            inode: allocated.inode,
-            first_block: allocated.blocks[0].id,
-            size: bytes.len() as u64,
-            crc32c: Some(crc32c::crc32c(&bytes)),
-            ..Finalize::default()
-        }));
+        let (_, mut finalize) = store_at(&site, &path, &bytes, &Vec::from_iter(wrong..3)).await;
+        finalize.crc32c = Some(crc32c::crc32c(&bytes));
+        finalizes.push(Operation::Finalize(finalize));
     }
     // As after an upgrade, the blocks are older than the leader, and not sealed.
     site.stop();
