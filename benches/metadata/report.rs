@@ -188,7 +188,7 @@ fn range(ratio: Option<Ratio>) -> String {
 }
 
 /// A whole number with commas. A small number has one decimal place.
-fn thousands(number: f64) -> String {
+pub fn thousands(number: f64) -> String {
     if number < 100.0 && number.fract() != 0.0 {
         return format!("{number:.1}");
     }
