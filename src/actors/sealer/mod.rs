@@ -275,6 +275,11 @@ impl Sealer {
                 blocks.start = from;
                 continue;
             }
+            // A DataServer does not report a replica while it checks an order to delete it, so a walk can miss the right one.
+            backlog.walked.is_interrupted |= found.unsealed.iter().any(|Reachable { block, .. }| {
+                let compared_at = backlog.walked.compared_at.get(&block.id);
+                compared_at.is_some_and(|known| block.locations.iter().any(|addr| !known.contains(addr)))
+            });
             backlog.open.extend(found.open);
             found
                 .overwritable
