@@ -303,9 +303,14 @@ impl Sealer {
         let mut agreed = Vec::new();
         let mut suspects = Vec::new();
         let mut disputed = Vec::new();
-        for (Reachable { block, is_complete }, stated) in blocks.into_iter().zip(stated) {
+        let hidden = join_all(blocks.iter().map(|it| self.statements(&it.unreported))).await;
+        for ((found, stated), hidden) in blocks.into_iter().zip(stated).zip(hidden) {
+            let block = found.block;
             let differs = stated.values().len() > 1;
-            let may_seal = is_complete && stated.is_complete && !backlog.walked.held.contains(&block.id);
+            let has_heard_all = found.is_complete && stated.is_complete && !hidden.is_interrupted;
+            let may_seal = has_heard_all
+                && hidden.values().is_subset(&stated.values())
+                && !backlog.walked.held.contains(&block.id);
             if may_seal && let Some(crc32c) = stated.only_content(&block) {
                 agreed.push((block.id, crc32c));
                 suspects.extend(differs.then_some(block));

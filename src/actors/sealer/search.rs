@@ -29,6 +29,9 @@ pub(super) struct Reachable {
     pub block: Block,
     /// Whether all DataServers that have or had the block are running.
     pub is_complete: bool,
+    /// The block at the running DataServers to which it was written, but which do not report it. They may still have it,
+    /// because a DataServer does not report a replica while it checks an order to delete it.
+    pub unreported: Block,
 }
 
 /// What one search has found.
@@ -115,6 +118,17 @@ pub(super) fn reachable(
     let lacks_witness = reports.listed().any(|it| is_away(it) && may_have_had(it));
     let is_complete =
         content.is_some() || !lacks_witness && recorded.iter().all(|server| servers.contains(server));
+    let is_unreported = |server: &_| {
+        !servers.contains(server) && reports.listed().any(|it| it.server == *server && it.runs())
+    };
+    let unreported = match used.run.scheme {
+        None => locator.at_servers(
+            used,
+            block,
+            used.run.placed(block).filter(is_unreported).collect(),
+        )?,
+        Some(_) => Block::default(),
+    };
     let mut block = locator.at_servers(used, block, servers)?;
     block.content = content.unwrap_or_default().into();
     for addr in block.shards.iter_mut().flat_map(|shards| &mut shards.locations) {
@@ -122,7 +136,11 @@ pub(super) fn reachable(
             addr.clear();
         }
     }
-    Ok(Reachable { block, is_complete })
+    Ok(Reachable {
+        block,
+        is_complete,
+        unreported,
+    })
 }
 
 /// Returns the address of the DataServer that has made a copy, and what the copy must be. Returns `None` if no file
