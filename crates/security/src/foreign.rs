@@ -32,7 +32,7 @@ pub fn client_trusting(pem: &str) -> Result<ClientConfig, String> {
 /// A verifier that also accepts a self-signed server certificate, if exactly that certificate is trusted.
 ///
 /// `openssl req -x509` marks its certificate as a CA certificate, and webpki refuses such a certificate for a server.
-/// OpenSSL and Go accept it, so this verifier does too. As in OpenSSL, its common name may name the host.
+/// OpenSSL and Go accept it, so this verifier does too. As in OpenSSL, the host may stand in the common name.
 #[derive(Debug)]
 struct AlsoSelfSigned {
     chains: Arc<WebPkiServerVerifier>,

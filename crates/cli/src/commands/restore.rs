@@ -92,7 +92,8 @@ async fn with_advice(client: &Client, path: &str, mut error: Error) -> Error {
         why.push_str(EARLIER_TIME);
     }
     if let Error::NotFound(why) | Error::Denied(why) = &mut error {
-        let (found, is_unknown) = (client.find(path).await, why.starts_with("nothing was deleted"));
+        let found = client.find(path).await;
+        let is_unknown = why.starts_with("nothing was deleted");
         if is_unknown && matches!(&found, Ok(Some(node)) if node.kind() == Kind::Directory) {
             *why = format!("the directory {path} itself was not deleted");
         }
@@ -191,39 +192,49 @@ impl Restore {
             document["changes"] = changes.into();
         }
         if !out.json() {
-            let warnings = (exposure
-                .named
-                .iter()
-                .map(|(path, public)| format!("{path} becomes {public}")))
-            .chain((exposure.others > 0).then(|| format!("{} more become public", exposure.others)))
-            .chain(without_quota.iter().map(|path| format!("{path} is made anew, and has no quota")))
-            .chain(
-                summary
-                    .without_versions
-                    .iter()
-                    .map(|path| format!("{path} comes back without its S3 versions, and without object lock")),
-            )
-.chain((exposure.grants > 0).then(|| format!("{} get back an ACL or a policy, which may give access to users", exposure.grants)))
-.chain(summary.with_other_access.iter().map(|path| format!("{path} has other access settings than at its deletion: ACLs of its objects and versions may make them public")))
-            .chain(
-                failures
-                    .iter()
-                    .map(|(path, failure)| format!("{path}: {failure}")),
-            );
-            warnings.for_each(|warning| print_error(&printable(&warning)));
+            let warn = |warning: String| print_error(&printable(&warning));
+            for (path, public) in &exposure.named {
+                warn(format!("{path} becomes {public}"));
+            }
+            if exposure.others > 0 {
+                warn(format!("{} more become public", exposure.others));
+            }
+            for path in &without_quota {
+                warn(format!("{path} is made anew, and has no quota"));
+            }
+            for path in &summary.without_versions {
+                warn(format!(
+                    "{path} comes back without its S3 versions, and without object lock"
+                ));
+            }
+            if exposure.grants > 0 {
+                warn(format!(
+                    "{} get back an ACL or a policy, which may give access to users",
+                    exposure.grants
+                ));
+            }
+            for path in &summary.with_other_access {
+                warn(format!(
+                    "{path} has other access settings than at its deletion: ACLs of its objects and versions may make them public"
+                ));
+            }
+            for (path, failure) in &failures {
+                warn(format!("{path}: {failure}"));
+            }
             if is_empty {
-                let advice = match is_done || from == to {
-                    true => EARLIER_TIME,
-                    false => ". Restore it without --to, or add --at with an earlier time",
+                let advice = if is_done || from == to {
+                    EARLIER_TIME
+                } else {
+                    ". Restore it without --to, or add --at with an earlier time"
                 };
-                print_error(&printable(&format!(
+                warn(format!(
                     "{from} had no files at that time{advice}. The history does not keep S3 versions that were deleted by their ids"
-                )));
+                ));
             }
             if has_same_content {
-                print_error(&printable(&format!(
+                warn(format!(
                     "{typed}: the content is unchanged, because the history has no other content of this file"
-                )));
+                ));
             }
         }
         let counts = format!("{created} to bring back, {replaced} to revert, {deleted} to delete");

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use futures::future::BoxFuture;
-use minfs_proto::admin::{GetFaultToleranceRequest, GetFaultToleranceResponse};
+use minfs_proto::admin::GetFaultToleranceRequest;
 use serde::Serialize;
 
 use crate::{Client, Result, rpc};
@@ -42,24 +42,15 @@ pub struct FaultTolerance {
 pub fn fault_tolerance(client: &Client) -> BoxFuture<'_, Result<Option<FaultTolerance>>> {
     Box::pin(async move {
         match rpc::get_fault_tolerance(client, GetFaultToleranceRequest {}).await {
-            Ok(GetFaultToleranceResponse {
-                known,
-                zones,
-                hosts,
-                disks,
-                meta_servers,
-                at_risk,
-                summary,
-                age_ms,
-            }) => Ok(Some(FaultTolerance {
-                known,
-                zones,
-                hosts,
-                disks,
-                meta_servers,
-                at_risk,
-                summary,
-                age_ms,
+            Ok(answer) => Ok(Some(FaultTolerance {
+                known: answer.known,
+                zones: answer.zones,
+                hosts: answer.hosts,
+                disks: answer.disks,
+                meta_servers: answer.meta_servers,
+                at_risk: answer.at_risk,
+                summary: answer.summary,
+                age_ms: answer.age_ms,
             })),
             Err(error) if error.is_unimplemented() => Ok(None),
             Err(error) => Err(error),
