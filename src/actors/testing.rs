@@ -283,6 +283,7 @@ pub fn report(server: u32) -> DataServerReport {
         reported_ms: Some(1_800_000_000_000),
         blocks: Default::default(),
         corrupt: Default::default(),
+        just_gone: Default::default(),
         is_listing: false,
         takes_blocks: true,
         free_space: 1 << 40,

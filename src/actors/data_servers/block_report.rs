@@ -47,6 +47,8 @@ use minfs_state::domain::upkeep::block_set::BlockSet;
 pub struct BlockReport {
     good: BlockSet,
     corrupt: BlockSet,
+    /// The blocks that the last report names as gone.
+    pub just_gone: BlockSet,
     /// The digest of the good and the damaged blocks together. See [`digest_of`].
     digest: u64,
     is_in_step: bool,
@@ -140,6 +142,7 @@ impl BlockReport {
         let BlockChanges {
             good, corrupt, page, ..
         } = changes;
+        self.just_gone = changes.gone[..].into();
         let named = [good, corrupt, &changes.gone].into_iter().flatten().copied();
         let named = named.filter(|block| page.as_ref().is_none_or(|page| !page.contains(block)));
         let named = sorted(named.collect());

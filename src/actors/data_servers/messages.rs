@@ -303,6 +303,9 @@ pub struct DataServerReport {
     pub blocks: BlockSet,
     /// The damaged blocks. None of them is in [`DataServerReport::blocks`].
     pub corrupt: BlockSet,
+    /// The blocks that the last report names as gone. The DataServer may still have them, because each of its reports
+    /// names a replica as gone while it checks an order to delete that replica.
+    pub just_gone: BlockSet,
     /// Whether the DataServer is still sending its full list of blocks, page by page.
     pub is_listing: bool,
     /// Whether new replicas may be placed on the DataServer.

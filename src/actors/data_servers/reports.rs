@@ -52,6 +52,7 @@ impl DataServersActor {
     fn report_of(&self, known: DataServer, view: &LeaderView, now: Instant) -> DataServerReport {
         let timeouts = self.settings.timeouts();
         let (last, space) = (view.last_heartbeat(known.server), view.space(known.server));
+        let report = view.report(known.server);
         let reported = view.reported(known.server);
         let held: usize = reported.map_or(0, |(all, _)| all.iter().map(|list| list.len()).sum());
         let own = reported.map(|(all, _)| all.map(|list| own_part(list, &known)));
@@ -64,11 +65,14 @@ impl DataServersActor {
             takes_shards: known.assembles_wide,
             server: known.server,
             reported_ms: reported.map(|(_, at_ms)| at_ms),
-            is_listing: reported.is_none() && view.report(known.server).is_some(),
+            is_listing: reported.is_none() && report.is_some(),
             foreign_blocks,
             own_from: known.own_from,
             blocks,
             corrupt,
+            just_gone: report
+                .map(|it| own_part(&it.just_gone, &known))
+                .unwrap_or_default(),
             takes_blocks: known.own_from.is_some()
                 && disk_failure.is_none()
                 && blank.is_none()

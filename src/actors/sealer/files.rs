@@ -6,7 +6,7 @@
 //! Release 0.6.0 has recorded a CRC-32C for most files, and comparing with it reads no content. Old clients record only
 //! an MD5. Their files are read only if a block is disputed, or if a DataServer is away that may have other replicas.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use futures::future::join_all;
 use minfs_client::files::{Arbiter, FileChecksum};
@@ -67,8 +67,6 @@ enum Verdict {
 pub(super) struct Walked {
     /// The blocks that the checksums of their files have not confirmed, and that agreement alone must not seal either.
     pub held: BTreeSet<u64>,
-    /// For each block of a file that differs from its checksum, the addresses at which it was compared.
-    pub compared_at: BTreeMap<u64, Vec<String>>,
     /// Whether a request has failed or a DataServer was missed, so that another walk may seal more blocks even if
     /// nothing changes.
     pub is_interrupted: bool,
@@ -242,7 +240,6 @@ impl Sealer {
     ) -> Result<Verdict, StorageError> {
         let mut arbiter = Arbiter::new(&self.files, file.checksum.clone());
         let mut suspects = Vec::new();
-        let mut compared_at = Vec::new();
         let mut size = 0;
         for blocks in file.blocks.chunks(AT_ONCE) {
             let Some(located) = self.locate(blocks, reports)? else {
@@ -251,7 +248,6 @@ impl Sealer {
             let stated = join_all(located.iter().map(|it| self.statements(&it.block))).await;
             for (Reachable { block, .. }, stated) in located.into_iter().zip(stated) {
                 size += block.size;
-                compared_at.push((block.id, block.locations.clone()));
                 walked.is_interrupted |= stated.is_interrupted;
                 suspects.extend((stated.values().len() > 1).then(|| block.clone()));
                 arbiter = match arbiter.add(block, stated).await {
@@ -266,10 +262,7 @@ impl Sealer {
         }
         Ok(match arbiter.finish() {
             Some(checksums) => Verdict::Matches { checksums, suspects },
-            None if size == file.size => {
-                walked.compared_at.extend(compared_at);
-                Verdict::Differs
-            }
+            None if size == file.size => Verdict::Differs,
             None => Verdict::NotComparable,
         })
     }

@@ -9,7 +9,7 @@
 //! differ is marked as *disputed*, and readers refuse it until the checksum of its file or an operator has decided.
 
 mod files;
-mod search;
+pub(crate) mod search;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -34,7 +34,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use self::files::Walked;
-pub(crate) use self::search::may_be_sealed;
 use self::search::{Reachable, copy_to_check, search};
 use crate::data_servers::messages::{
     CopyChecked, DataServerReport, DataServerReports, GetDataServerReports, GetUncheckedCopies,
@@ -275,11 +274,6 @@ impl Sealer {
                 blocks.start = from;
                 continue;
             }
-            // A DataServer does not report a replica while it checks an order to delete it, so a walk can miss the right one.
-            backlog.walked.is_interrupted |= found.unsealed.iter().any(|Reachable { block, .. }| {
-                let compared_at = backlog.walked.compared_at.get(&block.id);
-                compared_at.is_some_and(|known| block.locations.iter().any(|addr| !known.contains(addr)))
-            });
             backlog.open.extend(found.open);
             found
                 .overwritable
@@ -303,14 +297,9 @@ impl Sealer {
         let mut agreed = Vec::new();
         let mut suspects = Vec::new();
         let mut disputed = Vec::new();
-        let hidden = join_all(blocks.iter().map(|it| self.statements(&it.unreported))).await;
-        for ((found, stated), hidden) in blocks.into_iter().zip(stated).zip(hidden) {
-            let block = found.block;
+        for (Reachable { block, is_complete }, stated) in blocks.into_iter().zip(stated) {
             let differs = stated.values().len() > 1;
-            let has_heard_all = found.is_complete && stated.is_complete && !hidden.is_interrupted;
-            let may_seal = has_heard_all
-                && hidden.values().is_subset(&stated.values())
-                && !backlog.walked.held.contains(&block.id);
+            let may_seal = is_complete && stated.is_complete && !backlog.walked.held.contains(&block.id);
             if may_seal && let Some(crc32c) = stated.only_content(&block) {
                 agreed.push((block.id, crc32c));
                 suspects.extend(differs.then_some(block));

@@ -25,13 +25,10 @@ const UNSEALED_WORK: usize = WORK / 128;
 
 /// A written block, with its inline content or the running DataServers that have it.
 #[derive(Debug)]
-pub(super) struct Reachable {
+pub(crate) struct Reachable {
     pub block: Block,
-    /// Whether all DataServers that have or had the block are running.
+    /// Whether `block` lists every DataServer that may have a replica or a shard.
     pub is_complete: bool,
-    /// The block at the running DataServers to which it was written, but which do not report it. They may still have it,
-    /// because a DataServer does not report a replica while it checks an order to delete it.
-    pub unreported: Block,
 }
 
 /// What one search has found.
@@ -99,7 +96,7 @@ pub(crate) fn may_be_sealed(view: &StateView<'_>, block: BlockId) -> Result<bool
 
 /// Locates `block` on the running DataServers. That includes replicas which its record does not list, because a repair
 /// may have replaced the right ones while their DataServers were away.
-pub(super) fn reachable(
+pub(crate) fn reachable(
     view: &StateView<'_>,
     locator: &mut Locator<'_, '_>,
     reports: &DataServerReports,
@@ -107,28 +104,24 @@ pub(super) fn reachable(
     block: BlockId,
 ) -> Result<Reachable, StorageError> {
     let recorded = replicas_of(view, &used.run, block)?;
-    let holders = Vec::from_iter(reports.listed().filter(|report| {
-        report.runs() && (recorded.contains(&report.server) || report.blocks.contains(block.0))
-    }));
+    let may_have_replica =
+        |it: &DataServerReport| it.blocks.contains(block.0) || it.just_gone.contains(block.0);
+    let is_holder = |it: &&DataServerReport| recorded.contains(&it.server) || may_have_replica(it);
+    let holders = Vec::from_iter(reports.listed().filter(|it| it.runs()).filter(is_holder));
     let servers = Vec::from_iter(holders.iter().map(|report| report.server));
     let content = view.content(block)?;
     // A repair or the coding may have spread a wrong replica, while the right ones are on DataServers that are away.
-    let may_have_had =
-        |it: &DataServerReport| used.run.scheme.is_some() || used.run.servers.contains(&it.server);
-    let lacks_witness = reports.listed().any(|it| is_away(it) && may_have_had(it));
-    let is_complete =
-        content.is_some() || !lacks_witness && recorded.iter().all(|server| servers.contains(server));
-    let is_unreported = |server: &_| {
-        !servers.contains(server) && reports.listed().any(|it| it.server == *server && it.runs())
+    // The state does not record the earlier places of a block that has moved.
+    let is_coded = used.run.scheme.is_some();
+    let has_moved = is_coded || used.run.placed(block).any(|it| !recorded.contains(&it));
+    let is_missed = |it: &DataServerReport| {
+        let may_have_had = has_moved || used.run.servers.contains(&it.server);
+        // Only the shards of a coded block are asked. A leftover replica is deleted if it agrees with them.
+        let is_not_asked = is_coded || !it.runs();
+        is_away(it) && may_have_had || may_have_replica(it) && is_not_asked && !it.addr.is_empty()
     };
-    let unreported = match used.run.scheme {
-        None => locator.at_servers(
-            used,
-            block,
-            used.run.placed(block).filter(is_unreported).collect(),
-        )?,
-        Some(_) => Block::default(),
-    };
+    let has_all_recorded = recorded.iter().all(|server| servers.contains(server));
+    let is_complete = content.is_some() || has_all_recorded && !reports.listed().any(is_missed);
     let mut block = locator.at_servers(used, block, servers)?;
     block.content = content.unwrap_or_default().into();
     for addr in block.shards.iter_mut().flat_map(|shards| &mut shards.locations) {
@@ -136,11 +129,7 @@ pub(super) fn reachable(
             addr.clear();
         }
     }
-    Ok(Reachable {
-        block,
-        is_complete,
-        unreported,
-    })
+    Ok(Reachable { block, is_complete })
 }
 
 /// Returns the address of the DataServer that has made a copy, and what the copy must be. Returns `None` if no file

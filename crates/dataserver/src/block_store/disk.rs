@@ -273,7 +273,8 @@ impl Disk {
     }
 
     /// Returns the blocks that changed since the last call. With `list_from`, adds one page of the full list, starting
-    /// at that id. The `doomed` blocks, which are about to be deleted, are reported as gone.
+    /// at that id. The `doomed` blocks, which are about to be deleted, are named as gone in each report. The leader
+    /// relies on that to find all replicas of a block that it seals.
     pub fn take_changes(
         &self,
         list_from: Option<u64>,

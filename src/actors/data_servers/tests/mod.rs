@@ -27,6 +27,7 @@ mod heartbeats;
 mod leaving;
 mod orders;
 mod rewrites;
+mod sealing;
 mod simulation;
 
 const MS: Duration = Duration::from_millis(1);

@@ -103,27 +103,10 @@ mod tests {
     #[test]
     fn a_data_server_is_shown_in_megabytes_without_overflow() {
         let report = |free, total| DataServerReport {
-            takes_shards: true,
-            server: minfs_proto::ids::ServerId(1),
-            id: "ds-1".into(),
-            status: minfs_state::domain::state::ServerStatus::Healthy,
-            reported_ms: Some(1),
-            corrupt: [].into(),
-            is_listing: false,
-            takes_blocks: true,
-            addr: "localhost:8001".into(),
             blocks: [1, 2, 3].into(),
             free_space: free,
             total_capacity: total,
-            alive: true,
-            has_left: false,
-            own_from: minfs_state::domain::state::ALL_OWN,
-            foreign_blocks: 0,
-            disk_failure: None,
-            encryption: None,
-            blank: false,
-            zone: String::new(),
-            mode: minfs_state::domain::state::ServerMode::Normal,
+            ..crate::testing::report(1)
         };
         let shown = data_server(&report(3 * MB, 10 * MB)).unwrap();
         assert_eq!((shown.file_total, shown.capacity, shown.use_capacity), (3, 10, 7));

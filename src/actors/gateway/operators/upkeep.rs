@@ -29,7 +29,8 @@ use crate::gateway::call::Call;
 use crate::gateway::neighbours::ask;
 use crate::gateway::status::Failure;
 use crate::scheduler::messages::GcSummary;
-use crate::sealer::{may_be_sealed, seal_op};
+use crate::sealer::seal_op;
+use crate::sealer::search::may_be_sealed;
 use crate::surveyor::GetTolerance;
 use crate::unix_ms;
 

@@ -1,0 +1,65 @@
+//! Which DataServers the sealer must hear before it seals a block, according to the registry's reports.
+
+use minfs_proto::reports::BlockChanges;
+use minfs_state::domain::command::Outcome;
+use minfs_state::domain::tables::ReadTables;
+use minfs_state::storage::testing::plan_of;
+
+use super::*;
+use crate::gateway::Locator;
+use crate::sealer::search::reachable;
+use crate::testing::{allocate, finalize};
+
+/// A leader of three DataServers, with one block that repairs have moved from the first over the second to the third.
+async fn leader_with_moved_block() -> Harness {
+    let harness = leader_of(3).await;
+    let apply = |op: Op| harness.state.apply(op).unwrap();
+    let Outcome::Allocated { inode, .. } = apply(allocate("/f", 10, Some(plan_of(BLOCK, 1, &[1])))) else {
+        panic!("nothing is allocated")
+    };
+    apply(finalize("/f", inode, 10));
+    let block = BlockId(1);
+    for (from, to) in [(ServerId(1), ServerId(2)), (ServerId(2), ServerId(3))] {
+        apply(UpkeepOp::MoveReplica { block, from, to }.into());
+    }
+    harness
+}
+
+/// Returns the addresses at which the sealer asks for the block, or `None` if their agreement is not enough.
+async fn asked(harness: &Harness) -> Option<Vec<String>> {
+    let reports = harness.actor.send(GetDataServerReports).await.unwrap();
+    let found = harness.state.reader().read(|view| {
+        let used = view.run_of(BlockId(1))?.unwrap();
+        reachable(view, &mut Locator::new(view), &reports, &used, BlockId(1))
+    });
+    let found = found.unwrap();
+    found.is_complete.then_some(found.block.locations)
+}
+
+#[actix::test]
+async fn a_replica_is_asked_while_its_deletion_is_checked() {
+    let harness = leader_with_moved_block().await;
+    let both = ["host-2:8002", "host-3:8003"];
+    for (sequence, gone, expected) in [(1, vec![1], &both[..]), (2, vec![], &both[1..])] {
+        let changes = BlockChanges {
+            sequence,
+            gone,
+            ..BlockChanges::default()
+        };
+        let mut report = heartbeat(2, vec![]);
+        report.changes = Some((0, changes));
+        harness.receive(report).await.unwrap();
+        assert_eq!(asked(&harness).await.unwrap(), expected);
+    }
+}
+
+#[actix::test]
+async fn an_earlier_holder_that_does_not_run_is_awaited() {
+    let harness = leader_with_moved_block().await;
+    harness.state.apply(set_status(2, ServerStatus::Down)).unwrap();
+    assert_eq!(asked(&harness).await, None);
+    harness.receive(heartbeat(2, vec![1])).await.unwrap();
+    assert_eq!(asked(&harness).await.unwrap().len(), 2);
+    harness.actor.send(departure("ds-2", None)).await.unwrap();
+    assert_eq!(asked(&harness).await, None);
+}
