@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::marker::PhantomData;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use actix::{Actor, ActorContext, Addr, Context, Handler, Message, Recipient, ResponseFuture};
 use minfs_proto::ids::InodeId;
@@ -26,7 +26,7 @@ use tokio::sync::{mpsc, watch};
 use super::data_servers::DataServersSettings;
 use super::data_servers::allocation::{AllocationPlanner, Contacts};
 use super::raft_node::messages::{LeadershipChanged, Role};
-use crate::data_servers::messages::DataServerReport;
+use crate::data_servers::messages::{DataServerReport, HeartbeatReceived};
 use crate::raft_node::messages::{MemberStatus, NodeStatus, RaftStatus};
 
 type Answer<M> = Box<dyn FnMut(&M) -> ResponseFuture<<M as Message>::Result>>;
@@ -268,6 +268,31 @@ pub fn role(term: u64, role: Role) -> LeadershipChanged {
         term,
         role,
         leader: None,
+    }
+}
+
+/// A heartbeat of the DataServer `ds-N`, with the full list of its blocks.
+pub fn heartbeat(n: u32, blocks: Vec<u64>) -> HeartbeatReceived {
+    HeartbeatReceived {
+        served: None,
+        process: 0,
+        id: format!("ds-{n}"),
+        addr: format!("host-{n}:800{n}"),
+        corrupt: vec![],
+        changes: None,
+        blocks: blocks.into(),
+        free_space: 1 << 40,
+        total_capacity: 1 << 41,
+        deadline: Instant::now() + Duration::from_secs(60),
+        addr_is_derived: false,
+        is_probed: false,
+        of_this_cluster: true,
+        disk_failure: None,
+        encryption: None,
+        blank: false,
+        connection: u64::from(n),
+        zone: String::new(),
+        assembles: false,
     }
 }
 

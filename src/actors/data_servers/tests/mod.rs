@@ -12,7 +12,7 @@ use minfs_state::domain::state::{BlockRun, ServerStatus};
 use tokio::sync::Semaphore;
 
 use super::super::raft_node::messages::{ProposeError, Role};
-use super::super::testing::{Probe, TestState, register_data_server, role, wait_until};
+use super::super::testing::{Probe, TestState, heartbeat, register_data_server, role, wait_until};
 use super::allocation::AllocationPlanner;
 use super::heartbeats::HeartbeatAnswer;
 use super::messages::*;
@@ -144,30 +144,6 @@ impl Harness {
         // The Raft node's answer is already in the mailbox. Two round trips ensure that the actor has handled it.
         self.reports().await;
         self.reports().await;
-    }
-}
-
-fn heartbeat(n: u32, blocks: Vec<u64>) -> HeartbeatReceived {
-    HeartbeatReceived {
-        served: None,
-        process: 0,
-        id: format!("ds-{n}"),
-        addr: format!("host-{n}:800{n}"),
-        corrupt: vec![],
-        changes: None,
-        blocks: blocks.into(),
-        free_space: 1 << 40,
-        total_capacity: 1 << 41,
-        deadline: Instant::now() + Duration::from_secs(60),
-        addr_is_derived: false,
-        is_probed: false,
-        of_this_cluster: true,
-        disk_failure: None,
-        encryption: None,
-        blank: false,
-        connection: u64::from(n),
-        zone: String::new(),
-        assembles: false,
     }
 }
 

@@ -151,25 +151,14 @@ async fn a_heartbeat_goes_to_the_registry_and_its_orders_come_back() {
     assert_eq!(commands[1].targets, ["ds-2:8000"]);
     let beats = rig.with(|neighbour, _| neighbour.beats.clone()).await;
     let beat = HeartbeatReceived {
-        served: None,
-        process: 0,
-        id: "ds-1".into(),
         addr: "127.0.0.1:8001".into(),
-        blocks: vec![1, 5].into(),
-        corrupt: vec![],
-        changes: None,
         free_space: 3,
         total_capacity: 4,
         deadline: beats[0].deadline,
         addr_is_derived: true,
-        is_probed: false,
         of_this_cluster: false,
-        disk_failure: None,
-        encryption: None,
-        blank: false,
         connection: beats[0].connection,
-        zone: String::new(),
-        assembles: false,
+        ..crate::testing::heartbeat(1, vec![1, 5])
     };
     assert_ne!(beat.connection, 0);
     assert_eq!(beats, [beat]);

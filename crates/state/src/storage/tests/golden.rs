@@ -66,12 +66,9 @@ const SINCE: (Stamp, &[u8]) = (
 fn entry_of(kind: EntryKind) -> Entry {
     Entry {
         inode: InodeId(7),
-        since: SINCE.0,
-        mtime_ms: SINCE.0.ms(),
-        size: 0,
         attributes: Attributes::new_for(&kind),
         kind,
-        origin: Origin::default(),
+        ..Entry::nothing(SINCE.0)
     }
 }
 

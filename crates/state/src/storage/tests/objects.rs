@@ -58,7 +58,7 @@ fn filled(dir: &Path, keys: &BTreeSet<String>) -> Storage {
     storage
 }
 
-fn question(prefix: &str, delimiter: &str, limit: usize) -> Question {
+pub(super) fn question(prefix: &str, delimiter: &str, limit: usize) -> Question {
     Question {
         access: Access::EVERYTHING.clone(),
         at: Some(Stamp::PRESENT),
@@ -75,10 +75,9 @@ fn question(prefix: &str, delimiter: &str, limit: usize) -> Question {
 fn listed(storage: &Storage, mut question: Question) -> Vec<String> {
     let mut all = Vec::new();
     loop {
-        let page = storage.reader().read(|view| {
-            let directory = bucket(view)?;
-            list(view, directory.inode, &question)
-        });
+        let page = storage
+            .reader()
+            .read(|view| list(view, bucket(view)?.inode, &question));
         let page = page.unwrap();
         assert!(page.found.len() <= question.limit);
         let named = page.found.into_iter().map(|found| match found.what {
@@ -214,10 +213,9 @@ fn versions_are_those_of_the_past() {
     question.at = None;
     let mut all = Vec::new();
     loop {
-        let page = storage.reader().read(|view| {
-            let directory = bucket(view)?;
-            list(view, directory.inode, &question)
-        });
+        let page = storage
+            .reader()
+            .read(|view| list(view, bucket(view)?.inode, &question));
         let page = page.unwrap();
         all.extend(page.found.into_iter().map(|found| {
             let ListItemKind::Stood(version) = found.what else {

@@ -5,7 +5,7 @@ use minfs_proto::ids::ID_LIMIT;
 
 use super::*;
 use crate::domain::command::{Orphan, RefusalKind};
-use crate::domain::state::{Attributes, Entry, EntryKind, GarbageReason, WriteState};
+use crate::domain::state::{Entry, GarbageReason, WriteState};
 
 fn is_open(storage: &Storage, first: u64) -> bool {
     run_at(storage, first).is_some_and(|used| matches!(used.write, WriteState::Open(_)))
@@ -35,13 +35,8 @@ fn an_abandoned_plain_write_leaves_an_empty_file_without_blocks() {
         [("entries", 1), ("writes", 1), ("garbage", 1), ("meta", 1)].into()
     );
     let entry = Entry {
-        origin: Origin::default(),
         inode: InodeId(2),
-        since: Stamp(10 << 16),
-        mtime_ms: 10,
-        size: 0,
-        attributes: Attributes::new_for(&EntryKind::empty_file()),
-        kind: EntryKind::empty_file(),
+        ..Entry::nothing(Stamp(10 << 16))
     };
     assert_eq!(find(&storage, "/f"), Some(entry));
     assert_eq!(garbage(&storage), [(1, 3, GarbageReason::Abandoned, 30)]);

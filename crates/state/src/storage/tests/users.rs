@@ -5,7 +5,7 @@ use minfs_proto::object_keys::{LIFECYCLE, VERSION_MOMENTS, VERSIONING};
 use super::*;
 use crate::domain::access::rights::{ADMIN, Access};
 use crate::domain::command::{Caller, Credential, Subject, UserChange, UserOp};
-use crate::domain::objects::listing::{Position, Question, list};
+use crate::domain::objects::listing::{Question, list};
 use crate::domain::state::{Entry, Right};
 use crate::encoding::FORMAT;
 
@@ -346,14 +346,9 @@ fn lists_of_objects_hide_the_past_of_a_directory_that_was_moved_away() {
         for (at, prefix) in [(None, ""), (None, "d/"), (Some(before), ""), (Some(before), "d/")] {
             let page = storage.reader().read(|view| {
                 let question = Question {
-                    view: None,
                     access: Access::of(view, &subject("anna"), 0)?.unwrap(),
                     at,
-                    prefix: prefix.to_owned(),
-                    delimiter: String::new(),
-                    after: Position::default(),
-                    limit: 100,
-                    records: usize::MAX,
+                    ..objects::question(prefix, "", 100)
                 };
                 list(view, bucket, &question)
             });

@@ -8,7 +8,6 @@ use minfs_proto::object_keys::{
 
 use super::soundness::decoded;
 use super::*;
-use crate::domain::access::rights::Access;
 use crate::domain::formats::WITH_VERSIONS;
 use crate::domain::history::read_versions::{View, place_at};
 use crate::domain::objects::listing::{ListItemKind, Position, Question, list};
@@ -161,14 +160,11 @@ impl Bucket {
         while let Some(after) = next {
             let page = self.storage.reader().read(|view| {
                 let question = Question {
-                    access: Access::EVERYTHING.clone(),
                     at: (!with_versions).then_some(Stamp::PRESENT),
                     view: Some(View::of(view, &bucket)?).filter(|_| with_versions),
-                    prefix: String::new(),
-                    delimiter: String::new(),
                     after: after.clone(),
-                    limit,
                     records: 5,
+                    ..objects::question("", "", limit)
                 };
                 list(view, bucket.inode, &question)
             });

@@ -5,7 +5,7 @@ use minfs_proto::ids::ID_LIMIT;
 
 use super::*;
 use crate::domain::command::RefusalKind;
-use crate::domain::state::{Attributes, Entry, EntryKind, GarbageReason, OpenWrite, Piece, WriteState};
+use crate::domain::state::{Entry, EntryKind, GarbageReason, OpenWrite, Piece, WriteState};
 use crate::domain::tables::Tables;
 
 // --- Staged allocations ---
@@ -64,42 +64,22 @@ fn a_staged_allocation_writes_only_its_run_and_the_counters() {
 fn a_staged_allocation_is_refused_for_an_invalid_path() {
     let (_dir, mut storage) = state_after([mkdir("/d"), touch("/f")]);
     let unplanned = Op::Client(allocation(target("/g"), 1, None, true));
-    assert_refused(
-        &mut storage,
-        vec![
-            (stage("/", 1, 4, &[1, 2]), FailedPrecondition, "is a directory: /"),
-            (
-                stage("/d", 1, 4, &[1, 2]),
-                FailedPrecondition,
-                "is a directory: /d",
-            ),
-            (
-                stage("/x/y", 1, 4, &[1, 2]),
-                NotFound,
-                "parent directory not found: /x",
-            ),
-            (
-                stage("/f/y", 1, 4, &[1, 2]),
-                FailedPrecondition,
-                "not a directory: /f",
-            ),
-            (
-                stage("/g", 0, 4, &[1, 2]),
-                InvalidArgument,
-                "allocation of 0 bytes without a sound plan: /g",
-            ),
-            (
-                stage("/g", 1, 4, &[1, 1]),
-                InvalidArgument,
-                "allocation of 1 bytes without a sound plan: /g",
-            ),
-            (
-                unplanned,
-                InvalidArgument,
-                "allocation of 1 bytes without a sound plan: /g",
-            ),
-        ],
-    );
+    for (path, kind, why) in [
+        ("/", FailedPrecondition, "is a directory: /"),
+        ("/d", FailedPrecondition, "is a directory: /d"),
+        ("/x/y", NotFound, "parent directory not found: /x"),
+        ("/f/y", FailedPrecondition, "not a directory: /f"),
+    ] {
+        assert_refused(&mut storage, vec![(stage(path, 1, 4, &[1, 2]), kind, why)]);
+    }
+    for (op, size) in [
+        (stage("/g", 0, 4, &[1, 2]), 0),
+        (stage("/g", 1, 4, &[1, 1]), 1),
+        (unplanned, 1),
+    ] {
+        let why = format!("allocation of {size} bytes without a sound plan: /g");
+        assert_refused(&mut storage, vec![(op, InvalidArgument, &why)]);
+    }
     let set = |storage: &Storage, next_inode, next_block| {
         write_directly(storage, |txn| {
             let counters = txn.counters()?;
@@ -134,12 +114,9 @@ fn file(inode: u64, at: Stamp, size: u64, first: u64) -> Entry {
     };
     Entry {
         inode: InodeId(inode),
-        since: at,
-        mtime_ms: at.ms(),
         size,
-        attributes: Attributes::new_for(&kind),
         kind,
-        origin: Origin::default(),
+        ..Entry::nothing(at)
     }
 }
 
@@ -262,54 +239,6 @@ fn finalizing_a_staged_write_is_refused_if_a_parameter_does_not_match() {
                 NotFound,
                 "not found: /d/full/f",
             ),
-            // The first block of another inode, a block that is not the first one, and a missing block.
-            (
-                finalize_staged("/d/f", 4, 8, 1),
-                NotFound,
-                "no staged write of inode 4 begins with block 1: /d/f",
-            ),
-            (
-                finalize_staged("/d/f", 3, 8, 2),
-                NotFound,
-                "no staged write of inode 3 begins with block 2: /d/f",
-            ),
-            (
-                finalize_staged("/d/f", 3, 8, 99),
-                NotFound,
-                "no staged write of inode 3 begins with block 99: /d/f",
-            ),
-            // A plain write, and a finalized write.
-            (
-                finalize_staged("/d/plain", 5, 8, 5),
-                NotFound,
-                "no staged write of inode 5 begins with block 5: /d/plain",
-            ),
-            (
-                finalize_staged("/d/full", 6, 4, 7),
-                NotFound,
-                "no staged write of inode 6 begins with block 7: /d/full",
-            ),
-            // Another name, with and without a file; another directory.
-            (
-                finalize_staged("/d/new", 3, 8, 1),
-                FailedPrecondition,
-                "block 1 was staged for f in directory 2, not for /d/new in directory 2",
-            ),
-            (
-                finalize_staged("/d/existing", 3, 8, 1),
-                FailedPrecondition,
-                "block 1 was staged for f in directory 2, not for /d/existing in directory 2",
-            ),
-            (
-                finalize_staged("/d/g", 3, 8, 1),
-                FailedPrecondition,
-                "block 1 was staged for f in directory 2, not for /d/g in directory 2",
-            ),
-            (
-                finalize_staged("/other/f", 3, 8, 1),
-                FailedPrecondition,
-                "block 1 was staged for f in directory 2, not for /other/f in directory 8",
-            ),
             (
                 finalize_staged("/d/f", 3, 9, 1),
                 FailedPrecondition,
@@ -324,6 +253,25 @@ fn finalizing_a_staged_write_is_refused_if_a_parameter_does_not_match() {
             ),
         ],
     );
+    for (path, inode, size, first) in [
+        // The first block of another inode, a block that is not the first one, and a missing block.
+        ("/d/f", 4, 8, 1),
+        ("/d/f", 3, 8, 2),
+        ("/d/f", 3, 8, 99),
+        // A plain write, and a finalized write.
+        ("/d/plain", 5, 8, 5),
+        ("/d/full", 6, 4, 7),
+    ] {
+        let op = finalize_staged(path, inode, size, first);
+        let why = format!("no staged write of inode {inode} begins with block {first}: {path}");
+        assert_refused(&mut storage, vec![(op, NotFound, &why)]);
+    }
+    // Another name, with and without a file; another directory.
+    for (path, parent) in [("/d/new", 2), ("/d/existing", 2), ("/d/g", 2), ("/other/f", 8)] {
+        let op = finalize_staged(path, 3, 8, 1);
+        let why = format!("block 1 was staged for f in directory 2, not for {path} in directory {parent}");
+        assert_refused(&mut storage, vec![(op, FailedPrecondition, &why)]);
+    }
     apply_op(&mut storage, finalize_staged("/d/f", 3, 8, 1)).unwrap();
     apply_op(&mut storage, finalize_staged("/d/g", 4, 8, 3)).unwrap();
 }

@@ -25,14 +25,11 @@ fn work_with(count: usize) -> [u64; 4] {
     };
     let page = |after: Position, first: Stamp| {
         let question = Question {
-            access: Access::EVERYTHING.clone(),
             at: None,
             view: Some(View::KEPT),
-            prefix: "k".to_owned(),
-            delimiter: String::new(),
             after,
-            limit: 5,
             records: 1000,
+            ..objects::question("k", "", 5)
         };
         work(&|view| {
             let found = list(view, inode, &question).unwrap().found;
