@@ -47,6 +47,15 @@ class FromMinfs(imports.ImportCases, unittest.TestCase):
         (top / "key").write_text("id secret")
         self.assertRegex(source.minfs("share", "--key-file", top / "key", "--endpoint", host, "/vault/shared"), b"^https://")
 
+    def test_a_certificate_without_extensions_and_host_is_served_and_needs_insecure(self):
+        host, top = own_host(), servers.local_tree({})
+        for step in ("req -new -newkey rsa:2048 -nodes -subj /O=Shop -keyout key -out csr", "x509 -req -in csr -signkey key -out own"):
+            subprocess.run(["openssl", *step.split()], cwd=top, check=True, capture_output=True)
+        Server("--bucket", "unverified", "--https-cert", top / "own", "--https-key", top / "key", host=host)
+        self.assertIn("--insecure", subprocess.run(**imports.command(self.site, f"https://{host}:9000"), timeout=60).stdout)
+        self.imported("--insecure", url=f"https://{host}:9000")
+        self.site.s3.head_bucket(Bucket="unverified")
+
     def test_a_deleted_object_goes_although_its_name_has_become_a_folder(self):
         source = Server(MINFS_BUCKETS="turned")
         for number in range(20):

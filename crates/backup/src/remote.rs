@@ -42,10 +42,9 @@ pub struct Failure {
 impl Failure {
     fn unanswered(error: impl std::error::Error + 'static) -> Self {
         let mut message = format!("the source does not answer: {}", with_causes(&error));
-        let is_untrusted = message.contains("UnknownIssuer") || message.contains("CaUsedAsEndEntity");
-        if is_untrusted {
+        if message.contains("invalid peer certificate") {
             message.push_str(
-                ". To trust its certificate, set AWS_CA_BUNDLE to the file with that certificate or its CA",
+                ". AWS_CA_BUNDLE can name the file with its certificate or its CA, and --insecure skips the check",
             );
         }
         Failure {
@@ -113,11 +112,12 @@ pub struct Remote {
 }
 
 impl Remote {
-    /// Creates the client of the server at `url`, without sending any request.
+    /// Creates the client of the server at `url`, without sending any request. If `is_insecure` is set, the client
+    /// accepts any certificate of that server.
     ///
     /// # Errors
     /// Fails if `url` is not that of a server, or if the environment has no usable credentials.
-    pub fn open(url: &str) -> Result<Remote, String> {
+    pub fn open(url: &str, is_insecure: bool) -> Result<Remote, String> {
         let is_server = |url: &Url| {
             ["http", "https"].contains(&url.scheme())
                 && url.path() == "/"
@@ -146,7 +146,7 @@ impl Remote {
         }
         let credentials = connect(builder, &settings)?.credentials().clone();
         let connector = Connector::new(settings.get("AWS_CA_BUNDLE"))?;
-        let mut options = connector.options();
+        let mut options = connector.options().with_allow_invalid_certificates(is_insecure);
         if url.starts_with("http://") {
             options = options.with_allow_http(true).with_no_system_certificates(true);
         }

@@ -153,6 +153,14 @@ impl Parser {
     /// Parses one line, which may contain both the end of one block and the beginning of the next.
     fn line(&mut self, line: &str, number: usize) -> Result<(), String> {
         let mut rest = line.trim();
+        if ["-----BEGIN ENCRYPTED PRIVATE", "Proc-Type: 4,ENCRYPTED"]
+            .iter()
+            .any(|it| rest.starts_with(it))
+        {
+            return Err(
+                "the key is encrypted: `openssl pkey -in FILE -out NEW` saves it without a password".to_owned(),
+            );
+        }
         while !rest.is_empty() {
             rest = match (self.open.take(), rest.strip_prefix("-----BEGIN ")) {
                 (Some(open), _) => self.inside(open, rest)?,

@@ -23,7 +23,8 @@ use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, ServerConfig};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, InconsistentKeys, ServerConfig};
 use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
 
 use crate::Identity;
@@ -146,10 +147,16 @@ pub(crate) fn server_without_clients(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> Result<Arc<ServerConfig>, rustls::Error> {
+    // rustls's own comparison of the keys refuses certificates that OpenSSL makes and accepts, such as those of version 1.
+    let key = ring::sign::any_supported_type(&key)?;
+    let parsed = chain.first().and_then(|it| X509Certificate::from_der(it).ok());
+    if parsed.map(|(_, it)| it.subject_pki.raw) != key.public_key().as_deref() {
+        return Err(InconsistentKeys::KeyMismatch.into());
+    }
     let mut server = ServerConfig::builder_with_provider(Arc::new(provider()))
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
-        .with_single_cert(chain, key)?;
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key))));
     server.send_tls13_tickets = 0;
     Ok(Arc::new(server))
 }

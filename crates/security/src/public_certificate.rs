@@ -51,16 +51,17 @@ struct Served {
     valid: (SystemTime, SystemTime),
 }
 
+/// Returns the hosts that `certificate` is for.
+fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
+    host_in_common_name(certificate).map_or_else(|| hosts(certificate), |it| vec![it.to_str().into()])
+}
+
 impl Served {
     fn load(chain_file: &Path, key_file: &Path) -> Result<Served, TlsError> {
         let (chain, key) = (read_chain(chain_file)?, read_private_key(key_file)?);
         let certificate = chain[0].clone();
         let valid =
             validity(&certificate).ok_or_else(|| invalid(chain_file, "the certificate is damaged"))?;
-        if hosts(&certificate).is_empty() && host_in_common_name(&certificate).is_none() {
-            let what = "its first certificate names no host: give the file that begins with the server's own, such as fullchain.pem";
-            return Err(invalid(chain_file, what));
-        }
         let is_for_servers = X509Certificate::from_der(&certificate)
             .ok()
             .and_then(|(_, parsed)| {
@@ -74,6 +75,10 @@ impl Served {
             ));
         }
         let config = server_without_clients(chain, key).map_err(|error| match error {
+            rustls::Error::InconsistentKeys(_) if names(&certificate).is_empty() => invalid(
+                chain_file,
+                "its first certificate names no host, and has another key: give the file that begins with the server's own, such as fullchain.pem",
+            ),
             rustls::Error::InconsistentKeys(_) => {
                 invalid(key_file, format!("is not the key of {}", chain_file.display()))
             }
@@ -105,7 +110,7 @@ impl Served {
     /// Returns the first host of this certificate that the certificate `new` does not cover.
     fn host_lost_in(&self, new: &Served) -> Option<String> {
         let kept = hosts(&new.certificate);
-        let mut own = hosts(&self.certificate).into_iter();
+        let mut own = names(&self.certificate).into_iter();
         own.find(|host| !kept.contains(host) && !new.is_for(host))
     }
 }

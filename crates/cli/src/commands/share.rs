@@ -88,7 +88,9 @@ impl Share {
             .style()
             .time((now.timestamp() + self.lasts.as_secs().cast_signed()) * 1000);
         out.result(&json!({"path": path, "url": url, "expires": ends}), url);
-        out.note(format!("the link works until {ends}"));
+        out.note(format!(
+            "the link expires at {ends}. If recipients do not reach S3 as {host}, give --endpoint"
+        ));
         Ok(Exit::Ok)
     }
 

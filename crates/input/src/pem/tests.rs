@@ -137,5 +137,8 @@ fn one_file_may_have_a_key_and_its_certificate() {
         "has more than one private key"
     );
     let encrypted = block("ENCRYPTED PRIVATE KEY", 1).to_pem();
-    assert!(refusal(encrypted, PemKind::Key).contains("without a password"));
+    let traditional = "-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\n".to_owned();
+    for key in [encrypted, traditional] {
+        assert!(refusal(key, PemKind::Key).contains("saves it without a password"));
+    }
 }

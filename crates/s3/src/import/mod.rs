@@ -89,7 +89,7 @@ impl Import {
         };
         let unlimited = Files::new(files.client().linearizable(), transfers);
         Ok(Import {
-            source: Arc::new(Source::open(url)?),
+            source: Arc::new(Source::open(url, options.insecure)?),
             session: Store::session_of_command(unlimited, BLOCK_MEMORY, root),
             limiter: files,
             options,

@@ -24,6 +24,8 @@ pub struct Options {
     pub verify: bool,
     /// Accept content that does not match its ETag.
     pub ignore_etags: bool,
+    /// Accept any TLS certificate of the source.
+    pub insecure: bool,
 }
 
 /// The import of one bucket.

@@ -74,9 +74,9 @@ pub(super) struct Source {
 }
 
 impl Source {
-    pub(super) fn open(url: &str) -> Result<Self, String> {
+    pub(super) fn open(url: &str, is_insecure: bool) -> Result<Self, String> {
         Ok(Source {
-            remote: Remote::open(url)?,
+            remote: Remote::open(url, is_insecure)?,
             is_minio: AtomicBool::new(false),
             lacks_tags: AtomicBool::new(false),
         })

@@ -46,6 +46,9 @@ pub(crate) struct Import {
     /// Accept content that does not match its ETag, for a source whose ETags only look like MD5s
     #[arg(long)]
     ignore_etags: bool,
+    /// Do not verify the source's TLS certificate. Somebody on the network can then read or change what is imported
+    #[arg(long, alias = "no-verify-ssl")]
+    insecure: bool,
     /// Also copy the objects in this file, one BUCKET/KEY on each line. MinIO does not list a/b if it has an object a
     #[arg(long, value_name = "FILE")]
     keys: Option<PathBuf>,
@@ -83,6 +86,7 @@ impl Import {
             overwrite: self.overwrite,
             verify: self.verify,
             ignore_etags: self.ignore_etags,
+            insecure: self.insecure,
         };
         let tally = Arc::new(Tally::new(out, self.dry_run));
         let counter = tally.clone();
