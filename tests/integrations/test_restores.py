@@ -126,7 +126,7 @@ class Restores(unittest.TestCase):
         s3.put_public_access_block(Bucket="files", PublicAccessBlockConfiguration=block)
         versions = {s3.put_object(Bucket="files", Key="a", Body=body)["VersionId"] for body in (b"1", b"2")}
         site.minfs("rm", "-r", "/files")
-        site.minfs("restore", "--to", "/rescued", "/files")
+        self.assertIn(b"no copy", site.attempt("restore", "--to", "/rescued", "/files").stderr)
         self.assertFalse(is_public("rescued"))
         self.assertTrue(s3.get_public_access_block(Bucket="rescued")["PublicAccessBlockConfiguration"]["BlockPublicPolicy"])
         self.assertLessEqual(versions, {it["VersionId"] for it in s3.list_object_versions(Bucket="rescued")["Versions"]})
@@ -157,10 +157,25 @@ class Restores(unittest.TestCase):
         self.assertIn(b"--in-place", site.attempt("restore", "/data/set").stderr)
         self.assertIn(b"itself was not deleted", site.attempt("restore", "/data").stderr)
         site.s3.delete_objects(Bucket="data", Delete=everything)
-        self.assertFalse(site.json("restore", "/data/set", "--to", "/moved")["was_emptied"])
-        self.assertTrue(site.json("restore", "/data/set", "--to", "/again")["was_emptied"])
+        for copy in ("/first", "/again"):
+            site.minfs("restore", "/data/set", "--to", copy)
+            self.assertEqual([site.minfs("cat", f"{copy}/{name}") for name in ("a", "sub/b")], [b"x", b"x"])
         site.s3.delete_bucket(Bucket="data")
         self.assertIn(b"had no files", site.attempt("restore", "/data").stderr)
+
+    def test_erasing_a_restored_copy_leaves_the_original_and_its_snapshot(self):
+        site = self.start()
+        site.minfs("mkdir", "-p", "/top/sub")
+        site.put("/top/sub/a", "good")
+        site.minfs("snapshot", "create", "then")
+        for deleted in ("/top/sub", "/top"):
+            site.minfs("rm", "-r", deleted)
+            site.minfs("restore", "/top/sub", "--to", "/look")
+            site.minfs("rm", "--forever", "/look/a")
+            site.minfs("rm", "-r", "/look")
+            site.minfs("restore", deleted)
+            for moment in ([], ["--at", "then"]):
+                self.assertEqual(site.minfs("cat", *moment, "/top/sub/a"), b"good")
 
     def test_a_restore_says_that_erased_versions_do_not_come_back(self):
         site = self.start("--bucket", "data")

@@ -158,7 +158,8 @@ impl Parser {
             .any(|it| rest.starts_with(it))
         {
             return Err(
-                "the key is encrypted: `openssl pkey -in FILE -out NEW` saves it without a password".to_owned(),
+                "the key is encrypted: `openssl pkey -in FILE -out NEW` saves it without a password"
+                    .to_owned(),
             );
         }
         while !rest.is_empty() {

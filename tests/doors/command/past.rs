@@ -90,9 +90,8 @@ fn image_of(paths: &[&str]) -> Vec<String> {
 async fn a_directory_that_comes_back_without_its_content_is_filled_by_copies() {
     let scene = TestEnv::unused();
     tree(&scene).await;
-    scene.minfs(&["rm", "-r", "/t"]).await;
     // The directory itself is in use elsewhere, so the servers bring back only its name.
-    scene.minfs(&["restore", "/t", "--to", "/u"]).await;
+    scene.minfs(&["mv", "/t", "/u"]).await;
     let (exit, document) = scene.json(&["restore", "/t"]).await;
     assert_eq!((exit, &document["failed"]), (Exit::Ok, &serde_json::json!([])));
     assert_eq!(image(&scene.cluster, "/t"), image_of(&PATHS));

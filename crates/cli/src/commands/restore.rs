@@ -44,7 +44,7 @@ pub(crate) struct Restore {
     /// Do not read a version before it replaces a file. This is faster, but a damaged version may replace a good file
     #[arg(long)]
     no_verify: bool,
-    /// Only show what would change, and what would become public through S3
+    /// With --at, only show what would change, and what would become public through S3
     #[arg(short = 'n', long, requires = "at")]
     dry_run: bool,
     /// The directory that the S3 gateway was given as --root. It is used to warn about restored files that become
@@ -104,6 +104,7 @@ async fn with_advice(client: &Client, path: &str, mut error: Error) -> Error {
             Ok(Some(_)) => ", and the history has no other content under this name. If the file was renamed, restore its former path with --at",
             _ if Path::new(path).exists() => ". This is a path on your machine: give the path in MinFS, as `minfs ls /` shows it",
             _ if why.starts_with("parent directory not found") => ". If that directory was deleted, restore it, or add a time, such as --at 10m",
+            _ if is_unknown => ", or the history has not kept it",
             _ => "",
         });
         if is_unknown && has_expired_early(client).await {
@@ -221,14 +222,14 @@ impl Restore {
             for (path, failure) in &failures {
                 warn(format!("{path}: {failure}"));
             }
-            if is_empty {
-                let advice = if is_done || from == to {
-                    EARLIER_TIME
-                } else {
-                    ". Restore it without --to, or add --at with an earlier time"
-                };
+            if is_done && from != to && client.stat_link(&to).await.is_ok_and(|it| is_folder(&it)) {
                 warn(format!(
-                    "{from} had no files at that time{advice}. The history does not keep S3 versions that were deleted by their ids"
+                    "{to} is no copy, but {from} itself: `rm --forever` there also erases from its snapshots"
+                ));
+            }
+            if is_empty {
+                warn(format!(
+                    "{from} had no files at that time{EARLIER_TIME}. The history does not keep S3 versions that were deleted by their ids"
                 ));
             }
             if has_same_content {

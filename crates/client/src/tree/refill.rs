@@ -68,8 +68,12 @@ async fn own_key(client: &Client, folder: &Node, since_ms: i64) -> Option<Operat
 }
 
 /// Fills the directory that has just been undeleted, and whose last version was `removed`. Returns the moment before the
-/// first deletion that it has undone.
-pub(super) fn refill<'a>(client: &'a Client, removed: &'a Version) -> BoxFuture<'a, Result<Moment>> {
+/// first deletion that it has undone. A dry run only finds that moment, and the directory may still be deleted.
+pub(super) fn refill<'a>(
+    client: &'a Client,
+    removed: &'a Version,
+    is_dry_run: bool,
+) -> BoxFuture<'a, Result<Moment>> {
     Box::pin(async move {
         let mut began = Moment::of_change(removed.until - 1);
         let max_pause_ms = if removed.by_rmdir {
@@ -113,9 +117,12 @@ pub(super) fn refill<'a>(client: &'a Client, removed: &'a Version) -> BoxFuture<
                     let uploaded_ms = node.mtime_ms.min(Moment::of_change(node.version).unix_ms());
                     last_upload_ms = last_upload_ms.max(uploaded_ms);
                 }
-            } else if let Outcome::Restored(_) = client.change(operation).await? {
+            } else if is_dry_run || matches!(client.change(operation).await?, Outcome::Restored(_)) {
                 unread = emptied(&version).cloned();
             }
+        }
+        if is_dry_run {
+            return Ok(began);
         }
         for folder in &folders {
             operations.extend(own_key(client, folder, began.unix_ms() - max_pause_ms).await);

@@ -4,6 +4,7 @@
 //! attributes. So the version to bring back is not the previous one, but the newest one with other content.
 
 use futures::future::BoxFuture;
+use minfs_proto::object_keys::VERSIONING;
 use minfs_proto::v1::{Change, Copy, Require, Version};
 
 use super::listing::has_same_bytes;
@@ -53,6 +54,16 @@ pub fn undo<'a>(
         if is_file && let Some(undone) = undo_save(client, from, to, verifies).await? {
             return Ok(undone);
         }
+        if from != to
+            && client.find(to).await?.is_none()
+            && let Some(at) = moment_to_copy(client, from).await?
+        {
+            return Ok(Undone {
+                at,
+                is_complete: false,
+                has_same_content: false,
+            });
+        }
         let last = last_version(client, from).await;
         let (mut at, is_complete) = match client.restore(from, Some(to.into())).await {
             Ok(restored) => (Moment::of_change(restored.at), restored.complete),
@@ -64,7 +75,7 @@ pub fn undo<'a>(
             .ok()
             .filter(|last| is_complete && last.until - 1 == at.number())
         {
-            at = refill(client, &removed).await.map_err(|error| {
+            at = refill(client, &removed, false).await.map_err(|error| {
                 Error::FailedPrecondition(format!(
                     "{to} is back only in part, so restore it with --in-place and --at: {error}"
                 ))
@@ -76,6 +87,39 @@ pub fn undo<'a>(
             has_same_content: false,
         })
     })
+}
+
+/// Returns the moment from which the deleted directory at `path` is copied to another path. [`Client::restore`] would
+/// move the directory itself there, so that changes to it would reach its history and its later restores.
+///
+/// Returns `None` for anything else, and for a bucket whose versions or access settings a copy would lack.
+async fn moment_to_copy(client: &Client, path: &str) -> Result<Option<Moment>> {
+    let mut deleted = path;
+    let last = loop {
+        match (last_version(client, deleted).await, deleted.rsplit_once('/')) {
+            (Ok(last), _)
+                if last.ended_by() == Change::Deleted && last.node.as_ref().is_some_and(super::is_folder) =>
+            {
+                break last;
+            }
+            (Err(Error::NotFound(_)), Some((parent, _))) if !parent.is_empty() => deleted = parent,
+            (Err(error @ Error::Unavailable(_)), _) => return Err(error),
+            (Ok(_) | Err(_), _) => return Ok(None),
+        }
+    };
+    let at = match refill(client, &last, true).await {
+        // Release 0.6.0 does not list what was deleted in a deleted directory.
+        Err(Error::NotFound(_)) => return Ok(None),
+        at => at?,
+    };
+    let then = client.at(at);
+    // If a directory above has been renamed since, the path meant something else at that moment.
+    if then.find(deleted).await?.map(|it| it.inode) != last.node.map(|it| it.inode) {
+        return Ok(None);
+    }
+    let is_plain =
+        |it: &Node| super::is_folder(it) && it.access.is_empty() && !it.extended.contains_key(VERSIONING);
+    Ok(then.find(path).await?.filter(is_plain).map(|_| at))
 }
 
 /// Restores the previous content of an existing file. Returns `None` unless the name was a file before, too.

@@ -66,7 +66,12 @@ pub(super) async fn history(
     let reader = call.reader();
     let asked = (reader.clone(), target.clone());
     if request.deleted {
-        let find = move |view: &StateView<'_>| directory_at(view, &asked.0, &asked.1, Stamp::PRESENT);
+        let find = move |view: &StateView<'_>| {
+            // A deleted directory that is named by its inode is looked up at its last moment.
+            let deletion = view.directory(asked.1.directory)?.and_then(|it| it.deleted);
+            let at = deletion.map_or(Stamp::PRESENT, Stamp::before);
+            directory_at(view, &asked.0, &asked.1, at)
+        };
         let directory = backend.scanner.scan(call, find).await?.inode;
         let read = move |view: &StateView<'_>, from: String, size: usize| {
             reader.check(view, directory, "", &target)?;
