@@ -20,6 +20,7 @@ use super::NodeError;
 use crate::actors::gateway::Security;
 use crate::actors::raft_node::MembersWatch;
 use crate::actors::raft_node::peers::GrpcPeers;
+use crate::actors::store::state_port;
 use crate::actors::store::{AppliedIndex, ClusterFormat, StoreActor};
 use crate::config::NodeSettings;
 use crate::connections::{ConnectionMetrics, Threads};
@@ -33,7 +34,7 @@ use crate::raft::patience::Patience;
 use crate::raft::read_index::Confirmations;
 use crate::raft::recovery::snapshot_if_ahead_of_log;
 use crate::raft::server::{Raft, start_openraft};
-use crate::raft::state_machine::{StateMachine, StateMachinePort};
+use crate::raft::state_machine::StateMachine;
 use crate::raft::{log_dir, snapshot_dir};
 use crate::space::{self, SpaceMonitor, SpaceStatus};
 use crate::storage::costs::ApplyCosts;
@@ -254,17 +255,6 @@ fn grpc_threads(configured: Option<usize>) -> io::Result<Threads> {
         }
     };
     Threads::start(count, "grpc")
-}
-
-/// Returns the recipients through which Raft's state machine calls the store actor.
-pub(super) fn state_port(store: &Addr<StoreActor>) -> StateMachinePort {
-    StateMachinePort {
-        applied: store.clone().recipient(),
-        apply: store.clone().recipient(),
-        build_snapshot: store.clone().recipient(),
-        install_snapshot: store.clone().recipient(),
-        current_snapshot: store.clone().recipient(),
-    }
 }
 
 async fn start_raft(

@@ -39,8 +39,8 @@ use actix::prelude::*;
 use minfs_security::Tls;
 use openraft::storage::{LogState, RaftLogReader, RaftLogStorage};
 
-use super::core::state_port;
 use crate::actors::raft_node::peers::find_at;
+use crate::actors::store::state_port;
 use crate::actors::store::{CloseStore, StoreActor};
 use crate::actors::unix_ms;
 use crate::config::Database;

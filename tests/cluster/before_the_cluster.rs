@@ -21,9 +21,7 @@ async fn between_changes() -> String {
 #[track_caller]
 fn refused(servers: &str, arguments: &[&str], code: i32, why: &str) {
     let output = minfs(servers, arguments).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(code), "{arguments:?}: {output:?}");
-    assert!(said.contains(why), "{arguments:?}: {said}");
+    crate::first_steps::refused(&output, code, why);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -18,7 +18,8 @@ fn printed(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
 
-fn refused(output: &Output, code: i32, cause: &str) {
+#[track_caller]
+pub fn refused(output: &Output, code: i32, cause: &str) {
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(
         output.status.code() == Some(code) && said.contains(cause),

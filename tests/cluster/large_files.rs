@@ -17,7 +17,7 @@ use crate::support::minfs::{done, ended, got, minfs};
 use crate::support::requests;
 use crate::support::wait::until;
 
-async fn one_node() -> (Cluster, DataServers) {
+pub async fn one_node() -> (Cluster, DataServers) {
     let setup = Setup {
         server: "{ request_timeout: 60s }",
         cluster: "{ default_replication: 1, max_file_size: 1125899906842624 }",

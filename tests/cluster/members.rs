@@ -398,28 +398,14 @@ async fn the_servers_of_a_host_or_zone_are_judged_together() {
             .then_some(())
     })
     .await;
-    refused(
-        &cluster,
-        &["safe-to-stop", &names[0], &names[1]],
-        1,
-        "no majority",
-    )
-    .await;
-    refused(
-        &cluster,
-        &["safe-to-stop", "--zone", "c"],
-        3,
-        "no DataServer is in the zone",
-    )
-    .await;
-    refused(
-        &cluster,
-        &["safe-to-stop", "--host", "127.0.0.14"],
-        3,
-        "no server is on the host",
-    )
-    .await;
-    refused(&cluster, &["safe-to-stop", "d0", "d9"], 3, "no DataServer d9").await;
+    for (first, second, code, why) in [
+        (&*names[0], &*names[1], 1, "no majority"),
+        ("--zone", "c", 3, "no DataServer is in the zone"),
+        ("--host", "127.0.0.14", 3, "no server is on the host"),
+        ("d0", "d9", 3, "no DataServer d9"),
+    ] {
+        refused(&cluster, &["safe-to-stop", first, second], code, why).await;
+    }
 
     let in_maintenance = async || {
         let servers = client.upkeep().await.unwrap().data_servers;

@@ -2,23 +2,13 @@
 //! finds no difference through any node.
 
 use std::fs;
-use std::process::{Command, Output, Stdio};
 
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
+use crate::support::minfs::minfs;
 use crate::support::wait::until;
 
 const DIRECTORIES: usize = 100;
 const FILES: usize = 20;
-
-fn minfs(server: &str, arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_minfs"));
-    command.args(["--server", server]).args(arguments);
-    command
-        .env_remove("MINFS_SERVER")
-        .env_remove("MINFS_ETCD")
-        .env_remove("RUST_LOG");
-    command
-}
 
 #[tokio::test]
 async fn a_mirror_is_complete_although_the_leader_was_killed() {
@@ -37,9 +27,6 @@ async fn a_mirror_is_complete_although_the_leader_was_killed() {
     let mut cluster = Cluster::formed(Setup::default()).await;
     let leader = cluster.leader().await;
     let mut mirror = minfs(&cluster.servers(), &["mirror", local, "/copy"])
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
         .spawn()
         .unwrap();
     cluster
@@ -66,16 +53,13 @@ async fn a_mirror_is_complete_although_the_leader_was_killed() {
     cluster.complete().await;
     for n in cluster.all() {
         let mut diff = minfs(&cluster.node(n).grpc_addr, &["diff", local, "/copy"])
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
             .spawn()
             .unwrap();
         until(&format!("diff through node {n} ends"), EVENTUALLY, async || {
             diff.try_wait().unwrap()
         })
         .await;
-        let output: Output = diff.wait_with_output().unwrap();
+        let output = diff.wait_with_output().unwrap();
         assert_eq!(output.status.code(), Some(0), "through node {n}: {output:?}");
     }
     // A second run finds that everything is there.

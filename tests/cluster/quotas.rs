@@ -8,21 +8,12 @@ use minfs_proto::dfs::FileType;
 use minfs_proto::metadata;
 use minfs_proto::v1::{self, Quota, file_system_client::FileSystemClient};
 
+use crate::large_files::one_node;
 use crate::support::blocks::DataServers;
 use crate::support::claims::{claim, repeat};
 use crate::support::cluster::{Cluster, Setup, connect, shared_turn};
 
 const MIB: u64 = 1 << 20;
-
-async fn one_node() -> (Cluster, DataServers) {
-    let setup = Setup {
-        server: "{ request_timeout: 60s }",
-        ..Setup::unreplicated()
-    };
-    let cluster = Cluster::formed(setup).await;
-    let data_servers = DataServers::started(&cluster, 1).await;
-    (cluster, data_servers)
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_put_gets_the_room_that_a_quota_has_and_gives_back_what_it_does_not_use() {

@@ -15,6 +15,7 @@ use object_store::{GetOptions, ObjectStore};
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::first_steps::refused;
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::http;
@@ -312,14 +313,6 @@ fn convert(cluster: &Cluster, new: &Path, old: &[&Path], options: &[&str]) -> Ou
         .unwrap()
 }
 
-fn assert_refused(output: &Output, why: &str) {
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(
-        output.status.code() == Some(1) && said.contains(why),
-        "{output:?}"
-    );
-}
-
 #[tokio::test]
 async fn format_3_is_refused_with_the_way_out_and_converted() {
     let _turn = shared_turn();
@@ -338,14 +331,15 @@ async fn format_3_is_refused_with_the_way_out_and_converted() {
         "{}",
         cluster.log(0)
     );
-    assert_refused(&convert(&cluster, &new, &[&new], &[]), "must stay as it is");
+    refused(&convert(&cluster, &new, &[&new], &[]), 1, "must stay as it is");
     fs::rename(&new, &meta).unwrap();
 
     let output = convert(&cluster, &new, &[&meta], &[]);
     assert!(output.status.success(), "{output:?}");
     assert!(tree(&meta) == before, "the old directory has changed");
-    assert_refused(
+    refused(
         &convert(&cluster, &new, &[&meta], &[]),
+        1,
         "has data of a MetaServer",
     );
     cluster.start(0);
@@ -369,13 +363,15 @@ async fn a_killed_cluster_of_format_3_is_converted_from_a_majority() {
     let (old, mut cluster) = (unpack("3-killed"), cluster_of(3));
     let [behind, whole] = ["meta-0", "meta-1"].map(|name| old.path().join(name));
     let new = cluster.data_dir(0).to_owned();
-    assert_refused(
+    refused(
         &convert(&cluster, &new, &[&behind, &behind], &[]),
+        1,
         "may have acknowledged",
     );
     let other = unpack("3");
-    assert_refused(
+    refused(
         &convert(&cluster, &new, &[&whole, &other.path().join("meta-0")], &[]),
+        1,
         "different clusters",
     );
     // As after a loss of power, which also cut a write short.
@@ -412,7 +408,7 @@ async fn damaged_data_of_format_3_are_not_converted() {
         let mut damaged = bytes.clone();
         damaged[bytes.len() / 2] ^= 1;
         fs::write(&path, damaged).unwrap();
-        assert_refused(&convert(&cluster, new, &[&meta], &[]), "is damaged");
+        refused(&convert(&cluster, new, &[&meta], &[]), 1, "is damaged");
         assert!(!new.join("raft").exists());
         fs::write(&path, bytes).unwrap();
     }

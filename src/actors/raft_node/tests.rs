@@ -227,7 +227,7 @@ impl Fixture {
 const LONG: Duration = Duration::from_secs(30);
 const SHORT: Duration = Duration::from_millis(60);
 
-fn create(path: &str) -> Propose {
+pub(super) fn create(path: &str) -> Propose {
     Propose {
         op: testing::create(path),
         request_id: None,

@@ -12,6 +12,7 @@ use minfs_raft::convert::{FromProto, ToProto};
 use minfs_raft::ports::{
     AppliedState, ApplyEntries, BuildSnapshot, GetAppliedState, GetCurrentSnapshot, InstallSnapshot, Snapshot,
 };
+use minfs_raft::state_machine::StateMachinePort;
 use minfs_raft::types::{BatchOutcome, Entry, EntryPayload, LogId, StoredMembership};
 use minfs_state::background;
 use minfs_state::domain::command::{Applied, ClientOp};
@@ -137,6 +138,17 @@ fn closed() -> io::Error {
 
 fn invalid(error: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
+}
+
+/// Returns the recipients through which Raft's state machine calls the store actor.
+pub fn state_port(store: &Addr<StoreActor>) -> StateMachinePort {
+    StateMachinePort {
+        applied: store.clone().recipient(),
+        apply: store.clone().recipient(),
+        build_snapshot: store.clone().recipient(),
+        install_snapshot: store.clone().recipient(),
+        current_snapshot: store.clone().recipient(),
+    }
 }
 
 impl Actor for StoreActor {

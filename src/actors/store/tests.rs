@@ -6,7 +6,6 @@ use actix::prelude::*;
 use minfs_raft::log_store::{LogLimits, LogStore};
 use minfs_raft::ports::{ApplyEntries, BuildSnapshot, GetAppliedState, GetCurrentSnapshot, InstallSnapshot};
 use minfs_raft::recovery::snapshot_if_ahead_of_log;
-use minfs_raft::state_machine::StateMachinePort;
 use minfs_raft::types::{Batch, Entry, EntryPayload, LeaderId, LogId};
 use minfs_state::domain::access::rights::Demand;
 use minfs_state::domain::command::Outcome;
@@ -127,19 +126,9 @@ fn exists(reader: &StateReader, path: &str) -> bool {
     found.unwrap().unwrap().is_some()
 }
 
-fn port(store: &Addr<StoreActor>) -> StateMachinePort {
-    StateMachinePort {
-        applied: store.clone().recipient(),
-        apply: store.clone().recipient(),
-        build_snapshot: store.clone().recipient(),
-        install_snapshot: store.clone().recipient(),
-        current_snapshot: store.clone().recipient(),
-    }
-}
-
 #[actix::test]
 async fn the_store_passes_openrafts_storage_suite() {
-    minfs_raft::testing::storage_suite(|dir| port(&start(dir).0)).await;
+    minfs_raft::testing::storage_suite(|dir| state_port(&start(dir).0)).await;
 }
 
 #[actix::test]
@@ -153,7 +142,7 @@ async fn entries_that_only_the_state_has_are_in_a_snapshot_before_the_log_is_pur
             .and_then(|snapshot| snapshot.meta.last_log_id)
             .map(|id| id.index)
     };
-    let port = port(&store);
+    let port = state_port(&store);
     assert!(
         !snapshot_if_ahead_of_log(&mut log, &port).await.unwrap(),
         "both are empty"

@@ -91,8 +91,12 @@ async fn a_mount_has_the_features_of_a_linux_file_system() {
 }
 
 async fn on_one_node(checks: &str, limit: Duration) {
+    on_cluster(Setup::unreplicated(), 1, checks, limit).await;
+}
+
+async fn on_cluster(setup: Setup, data_servers: usize, checks: &str, limit: Duration) {
     let _turn = shared_turn();
-    let Some(mut site) = site(Setup::unreplicated(), 1).await else {
+    let Some(mut site) = site(setup, data_servers).await else {
         return;
     };
     site.run(&mut site.python(checks), limit).await;
@@ -124,24 +128,16 @@ async fn the_command_mounts_and_unmounts_in_every_way() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn mounts_outlive_servers_and_each_other() {
-    let _turn = shared_turn();
-    let Some(mut site) = site(Setup::default(), 4).await else {
-        return;
-    };
-    site.run(&mut site.python("failures.py"), LIMIT).await;
+    on_cluster(Setup::default(), 4, "failures.py", LIMIT).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mount_writes_whole_blocks_as_shards() {
-    let _turn = shared_turn();
     let setup = Setup {
         scheduler: "{ erasure_delay: 1h }",
         ..Setup::with_nodes(1)
     };
-    let Some(mut site) = site(setup, 3).await else {
-        return;
-    };
-    site.run(&mut site.python("coded.py"), LIMIT).await;
+    on_cluster(setup, 3, "coded.py", LIMIT).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -15,6 +15,7 @@ use super::super::RaftNodeSettings;
 use super::super::consensus::{Consensus, ReadIndexError, WriteError};
 use super::super::messages::*;
 use super::super::peers::{PeerError, Peers, ProposalResult};
+use super::super::tests::create;
 use super::*;
 use crate::raft_node::settings::ReadMode;
 use crate::testing::{self, TestState};
@@ -303,16 +304,6 @@ struct Fixture {
     written: mpsc::UnboundedReceiver<()>,
     hand_overs: mpsc::UnboundedReceiver<(BTreeSet<NodeId>, oneshot::Sender<bool>)>,
     _applied: watch::Sender<Option<u64>>,
-}
-
-fn create(path: &str) -> Propose {
-    Propose {
-        op: testing::create(path),
-        request_id: None,
-        caller: Default::default(),
-        deadline: Instant::now() + Duration::from_secs(30),
-        forwarded: false,
-    }
 }
 
 impl Fixture {

@@ -21,7 +21,7 @@ fn data_of(storage: &Storage) -> PathBuf {
     storage.reader().file()
 }
 
-fn edit(path: &Path, edit: impl FnOnce(&mut Vec<u8>)) {
+pub(super) fn edit(path: &Path, edit: impl FnOnce(&mut Vec<u8>)) {
     let mut bytes = fs::read(path).unwrap();
     edit(&mut bytes);
     fs::write(path, bytes).unwrap();

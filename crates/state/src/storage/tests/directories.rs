@@ -3,6 +3,7 @@
 
 use std::fs;
 
+use super::damage::edit;
 use super::*;
 use crate::encoding::{FORMAT, OLDEST_FORMAT};
 use crate::storage::snapshot::SnapshotFile;
@@ -497,12 +498,6 @@ fn a_snapshot_that_does_not_match_its_metadata_is_refused_and_changes_nothing() 
     assert_eq!(dump(&storage), all);
     assert_eq!(generations(target.path()), ["generation-1"]);
     assert_eq!(storage.current_snapshot().unwrap(), Some(own));
-}
-
-fn edit(path: &Path, edit: impl FnOnce(&mut Vec<u8>)) {
-    let mut bytes = fs::read(path).unwrap();
-    edit(&mut bytes);
-    fs::write(path, bytes).unwrap();
 }
 
 // --- Snapshots: the folder ---
