@@ -4,6 +4,7 @@ import datetime
 import json
 import os
 import struct
+import subprocess
 import unittest
 
 import sites
@@ -170,12 +171,17 @@ class Restores(unittest.TestCase):
         site.minfs("snapshot", "create", "then")
         for deleted in ("/top/sub", "/top"):
             site.minfs("rm", "-r", deleted)
+            self.assertEqual(site.attempt("rm", "-f", "--forever", "/top/sub/a").returncode, 5)
             site.minfs("restore", "/top/sub", "--to", "/look")
             site.minfs("rm", "--forever", "/look/a")
             site.minfs("rm", "-r", "/look")
             site.minfs("restore", deleted)
             for moment in ([], ["--at", "then"]):
                 self.assertEqual(site.minfs("cat", *moment, "/top/sub/a"), b"good")
+        # No single moment has both files, so a copy would lack one.
+        subprocess.run("rm sub/a; echo new >sub/b; sync sub/b; rm -r sub", shell=True, check=True, cwd=sites.mount(self, site) / "top")
+        self.assertTrue(site.json("restore", "/top/sub", "--to", "/look")["is_no_copy"])
+        self.assertEqual(site.minfs("cat", "/look/b"), b"new\n")
 
     def test_a_restore_says_that_erased_versions_do_not_come_back(self):
         site = self.start("--bucket", "data")

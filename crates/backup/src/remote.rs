@@ -42,7 +42,7 @@ pub struct Failure {
 impl Failure {
     fn unanswered(error: impl std::error::Error + 'static) -> Self {
         let mut message = format!("the source does not answer: {}", with_causes(&error));
-        if message.contains("invalid peer certificate") {
+        if message.contains("invalid peer certificate") || message.contains("HandshakeFailure") {
             message.push_str(
                 ". AWS_CA_BUNDLE can name the file with its certificate or its CA, and --insecure skips the check",
             );

@@ -85,7 +85,7 @@ impl Served {
             // rustls reports this same generic error for every key that it cannot use.
             rustls::Error::General(_) => invalid(
                 key_file,
-                "the key is damaged, or of a kind that is not supported, such as P-521: use P-256, P-384 or RSA",
+                "the key is damaged, or of a kind that is not supported, such as P-521: use P-256, P-384 or RSA with 2048 to 4096 bits",
             ),
             error => invalid(key_file, error),
         })?;
@@ -156,10 +156,14 @@ impl PublicCertificate {
         let new = Served::load(&self.chain, &self.key);
         let mut state = self.state();
         let works = state.served.as_ref().is_some_and(|old| old.is_valid(now));
+        let has_names = |it: &Served| !names(&it.certificate).is_empty();
         state.refusal = match new {
             Err(error) => Some(error.to_string()),
             Ok(new) if works && !new.is_valid(now) => {
                 Some(invalid(&self.chain, "the certificate has expired, or is not valid yet").to_string())
+            }
+            Ok(new) if state.served.as_ref().is_some_and(has_names) && !has_names(&new) => {
+                Some(invalid(&self.chain, "the certificate names no host").to_string())
             }
             Ok(new) => {
                 if state.served.is_some() {

@@ -18,6 +18,7 @@ use minfs_state::storage::{StateReader, Storage};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use tempfile::TempDir;
 
+use super::state_port;
 use super::{AppliedIndex, CloseStore, CopyAtSnapshot, StoreActor};
 use crate::testing::{create, target};
 

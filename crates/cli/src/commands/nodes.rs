@@ -90,7 +90,7 @@ pub(crate) struct Rm {
     #[arg(short = 'n', long)]
     dry_run: bool,
     /// Delete permanently, including all earlier versions in the history and in snapshots. This cannot be undone. It
-    /// also works for paths that are already deleted
+    /// also works for paths that are already deleted, if their directory exists
     #[arg(long)]
     forever: bool,
     /// Absolute paths
@@ -114,15 +114,38 @@ impl Rm {
         let what = if self.dry_run { "delete" } else { "removed" };
         let mut batch = Batch::new(client, out, what).ignoring_missing(self.force);
         for (path, operation) in changes {
-            match self.dry_run {
-                true => {
-                    let checked = self.check(client, &path).await;
-                    batch.pretend(out, path, checked)?;
-                }
-                false => batch.add(path, operation).await?,
+            if self.forever
+                && let Err(error) = self.check_erasable(client, &path).await
+            {
+                batch.pretend(out, path, Err(error))?;
+            } else if self.dry_run {
+                let checked = self.check(client, &path).await;
+                batch.pretend(out, path, checked)?;
+            } else {
+                batch.add(path, operation).await?;
             }
         }
         batch.finish(out).await
+    }
+
+    /// Fails if `path` is in a deleted directory. The MetaServers do not find it there, but a restore would.
+    async fn check_erasable(&self, client: &Client, path: &str) -> Result<(), Error> {
+        let path = clean(path)?;
+        let (parent, _) = path.rsplit_once('/').unwrap_or_default();
+        if !parent.is_empty()
+            && matches!(client.find(parent).await, Ok(None))
+            && let Some((top, _)) = minfs_client::tree::deleted_directory(client, parent).await?
+            && client.find(top).await?.is_none()
+        {
+            let why = format!("{path} is not erased, because {top} is deleted: restore or erase {top}");
+            // `--force` would hide `NotFound`.
+            return Err(if self.force {
+                Error::FailedPrecondition(why)
+            } else {
+                Error::NotFound(why)
+            });
+        }
+        Ok(())
     }
 
     /// Checks for `--dry-run` that `path` could be deleted. It does not check the user's rights, which only a real

@@ -169,6 +169,7 @@ impl Restore {
             );
             failures.push((&to, Error::FailedPrecondition(why).into()));
         }
+        let is_no_copy = is_done && from != to && client.stat_link(&to).await.is_ok_and(|it| is_folder(&it));
         let is_empty = !self.at.is_given() && has_no_files(client, &to).await;
         let at = out.style().time(then.moment().unix_ms());
         let public = exposure
@@ -186,7 +187,7 @@ impl Restore {
             "failed": Vec::from_iter(failures.iter().map(|(path, failure)| Problem::new(path.to_string(), failure))),
             "brought_back": created, "reverted": replaced, "deleted": deleted, "skipped": summary.skipped,
             "public": Vec::from_iter(public), "more_public": exposure.others, "without_versions": summary.without_versions,
-            "without_quota": without_quota, "was_emptied": is_empty,
+            "without_quota": without_quota, "was_emptied": is_empty, "is_no_copy": is_no_copy,
             "with_grants": exposure.grants, "with_other_access": summary.with_other_access,
         });
         if self.dry_run {
@@ -222,7 +223,7 @@ impl Restore {
             for (path, failure) in &failures {
                 warn(format!("{path}: {failure}"));
             }
-            if is_done && from != to && client.stat_link(&to).await.is_ok_and(|it| is_folder(&it)) {
+            if is_no_copy {
                 warn(format!(
                     "{to} is no copy, but {from} itself: `rm --forever` there also erases from its snapshots"
                 ));

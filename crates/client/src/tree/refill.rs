@@ -67,13 +67,21 @@ async fn own_key(client: &Client, folder: &Node, since_ms: i64) -> Option<Operat
     }))
 }
 
-/// Fills the directory that has just been undeleted, and whose last version was `removed`. Returns the moment before the
-/// first deletion that it has undone. A dry run only finds that moment, and the directory may still be deleted.
+/// The times of a directory's deletion.
+pub(super) struct Deletion {
+    /// The moment before its first entry was deleted.
+    pub began: Moment,
+    /// Whether one of its files was written after that moment.
+    pub has_later_write: bool,
+}
+
+/// Fills the directory that has just been undeleted, and whose last version was `removed`. A dry run changes nothing,
+/// and the directory may still be deleted.
 pub(super) fn refill<'a>(
     client: &'a Client,
     removed: &'a Version,
     is_dry_run: bool,
-) -> BoxFuture<'a, Result<Moment>> {
+) -> BoxFuture<'a, Result<Deletion>> {
     Box::pin(async move {
         let mut began = Moment::of_change(removed.until - 1);
         let max_pause_ms = if removed.by_rmdir {
@@ -87,6 +95,7 @@ pub(super) fn refill<'a>(
         let mut folders = Vec::new();
         let mut operations = Vec::new();
         let mut last_upload_ms = i64::MIN;
+        let mut last_write = 0;
         loop {
             if let Some(folder) = unread.take() {
                 for version in client.deleted(child(folder.inode, "")).await? {
@@ -110,6 +119,7 @@ pub(super) fn refill<'a>(
             let operation = undelete(&version, child(directory, &name), child(directory, &name));
             if !super::is_folder(&node) {
                 operations.push(operation);
+                last_write = last_write.max(node.version);
                 // What was deleted before the last upload is no part of the folder's deletion: the folder was still in
                 // use then, for example as a queue. Mounts are exempt, because a file manager writes files such as
                 // `.DS_Store` into a directory while it deletes it.
@@ -121,8 +131,12 @@ pub(super) fn refill<'a>(
                 unread = emptied(&version).cloned();
             }
         }
+        let deletion = Deletion {
+            began,
+            has_later_write: last_write > began.number(),
+        };
         if is_dry_run {
-            return Ok(began);
+            return Ok(deletion);
         }
         for folder in &folders {
             operations.extend(own_key(client, folder, began.unix_ms() - max_pause_ms).await);
@@ -132,6 +146,6 @@ pub(super) fn refill<'a>(
                 result?;
             }
         }
-        Ok(began)
+        Ok(deletion)
     })
 }

@@ -75,11 +75,12 @@ pub fn undo<'a>(
             .ok()
             .filter(|last| is_complete && last.until - 1 == at.number())
         {
-            at = refill(client, &removed, false).await.map_err(|error| {
+            let deletion = refill(client, &removed, false).await.map_err(|error| {
                 Error::FailedPrecondition(format!(
                     "{to} is back only in part, so restore it with --in-place and --at: {error}"
                 ))
             })?;
+            at = deletion.began;
         }
         Ok(Undone {
             at,
@@ -89,28 +90,37 @@ pub fn undo<'a>(
     })
 }
 
-/// Returns the moment from which the deleted directory at `path` is copied to another path. [`Client::restore`] would
-/// move the directory itself there, so that changes to it would reach its history and its later restores.
+/// Finds the deletion of the directory at the normalized `path`, or else of a directory above it. Returns the path and
+/// the last version of that directory.
 ///
-/// Returns `None` for anything else, and for a bucket whose versions or access settings a copy would lack.
-async fn moment_to_copy(client: &Client, path: &str) -> Result<Option<Moment>> {
-    let mut deleted = path;
-    let last = loop {
-        match (last_version(client, deleted).await, deleted.rsplit_once('/')) {
-            (Ok(last), _)
-                if last.ended_by() == Change::Deleted && last.node.as_ref().is_some_and(super::is_folder) =>
-            {
-                break last;
-            }
-            (Err(Error::NotFound(_)), Some((parent, _))) if !parent.is_empty() => deleted = parent,
+/// # Errors
+/// Fails if the MetaServers do not answer.
+pub async fn deleted_directory<'a>(client: &Client, mut path: &'a str) -> Result<Option<(&'a str, Version)>> {
+    let is_wanted =
+        |it: &Version| it.ended_by() == Change::Deleted && it.node.as_ref().is_some_and(super::is_folder);
+    loop {
+        match (last_version(client, path).await, path.rsplit_once('/')) {
+            (Ok(last), _) if is_wanted(&last) => return Ok(Some((path, last))),
+            (Err(Error::NotFound(_)), Some((parent, _))) if !parent.is_empty() => path = parent,
             (Err(error @ Error::Unavailable(_)), _) => return Err(error),
             (Ok(_) | Err(_), _) => return Ok(None),
         }
+    }
+}
+
+/// Returns the moment from which the deleted directory at `path` is copied to another path. [`Client::restore`] would
+/// move the directory itself there, so that changes to it would reach its history and its later restores.
+///
+/// Returns `None` for anything else, and if a copy would lack the newest files, or a bucket's versions or access settings.
+async fn moment_to_copy(client: &Client, path: &str) -> Result<Option<Moment>> {
+    let Some((deleted, last)) = deleted_directory(client, path).await? else {
+        return Ok(None);
     };
     let at = match refill(client, &last, true).await {
         // Release 0.6.0 does not list what was deleted in a deleted directory.
         Err(Error::NotFound(_)) => return Ok(None),
-        at => at?,
+        Ok(deletion) if deletion.has_later_write => return Ok(None),
+        deletion => deletion?.began,
     };
     let then = client.at(at);
     // If a directory above has been renamed since, the path meant something else at that moment.

@@ -54,6 +54,10 @@ fn a_public_certificate_gives_way_only_to_one_that_works() {
     is_kept("cut off");
     fs::copy(dir.join("ca.pem"), dir.join(CERTIFICATE)).unwrap();
     is_kept("names no host");
+    let nameless = rcgen::generate_simple_self_signed([]).unwrap();
+    fs::write(dir.join(CERTIFICATE), nameless.cert.pem()).unwrap();
+    fs::write(dir.join(KEY), nameless.signing_key.serialize_pem()).unwrap();
+    is_kept("the certificate names no host");
     fs::remove_file(dir.join(KEY)).unwrap();
     is_kept("cannot read");
     fs::remove_file(dir.join(CERTIFICATE)).unwrap();
