@@ -178,6 +178,7 @@ class Restores(unittest.TestCase):
             site.minfs("restore", deleted)
             for moment in ([], ["--at", "then"]):
                 self.assertEqual(site.minfs("cat", *moment, "/top/sub/a"), b"good")
+        site.put("/top/sub/b", "old")
         # No single moment has both files, so a copy would lack one.
         subprocess.run("rm sub/a; echo new >sub/b; sync sub/b; rm -r sub", shell=True, check=True, cwd=sites.mount(self, site) / "top")
         self.assertTrue(site.json("restore", "/top/sub", "--to", "/look")["is_no_copy"])
