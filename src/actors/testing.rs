@@ -18,7 +18,7 @@ use minfs_state::space::SpaceStatus;
 use minfs_state::storage::testing::{
     allocation, command_at, log_record, register_server, remove, storage_options,
 };
-pub use minfs_state::storage::testing::{mkdir, target, touch as create};
+pub use minfs_state::storage::testing::{mkdir, move_replica, target, touch as create};
 use minfs_state::storage::{StateReader, Storage};
 use tempfile::TempDir;
 use tokio::sync::{mpsc, watch};

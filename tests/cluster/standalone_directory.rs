@@ -75,10 +75,7 @@ fn a_state_that_is_older_than_the_blocks_starts_and_repeats_no_number() {
     let served = || fs::read_to_string(data.join("blocks/served")).ok();
     let before = served();
     let server = Standalone::start(&data, &[]);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(until("a later position is stored", EVENTUALLY, async || {
         (served() != before).then_some(())
     }));

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use minfs_proto::ids::ServerId;
+use minfs_proto::ids::{BlockId, ServerId};
 use minfs_proto::path::CleanPath;
 use minfs_proto::raft as pb;
 
@@ -87,6 +87,15 @@ pub fn rename(from: &str, to: &str, replace: Replace) -> Op {
         from: target(from),
         to: target(to),
         replace,
+    })
+}
+
+/// Records that a replica has moved to another DataServer.
+pub fn move_replica(block: u64, from: u32, to: u32) -> Op {
+    Op::Upkeep(UpkeepOp::MoveReplica {
+        block: BlockId(block),
+        from: ServerId(from),
+        to: ServerId(to),
     })
 }
 

@@ -193,8 +193,8 @@ async fn a_disk_with_a_new_id_keeps_its_own_from() {
         addr: "host-4:8004".to_owned(),
         own_from: None,
     });
-    harness.state.apply(foreign).unwrap();
-    harness.state.apply(admission).unwrap();
+    harness.apply(foreign);
+    harness.apply(admission);
     harness.becomes(1, Role::Leader).await;
     for (n, own_from) in [(1, Some(0)), (4, Some(10))] {
         harness.receive(heartbeat(n, vec![5, 15])).await.unwrap();
@@ -270,15 +270,9 @@ async fn under_the_rule_of_encryption_a_plain_server_gets_no_blocks_and_no_new_o
         })
     };
     let format = minfs_state::encoding::FORMAT;
-    harness
-        .state
-        .apply(UpkeepOp::RaiseFormat { format }.into())
-        .unwrap();
+    harness.apply(UpkeepOp::RaiseFormat { format }.into());
     (1..=3).for_each(|n| drop(harness.state.apply(set(n, encryption.clone())).unwrap()));
-    harness
-        .state
-        .apply(UpkeepOp::RequireEncryption(true).into())
-        .unwrap();
+    harness.apply(UpkeepOp::RequireEncryption(true).into());
     harness.becomes(1, Role::Leader).await;
     for n in 1..=3 {
         harness.receive(encrypted(n)).await.unwrap();

@@ -43,10 +43,7 @@ async fn who_assembles_is_recorded_as_soon_as_the_format_allows_it() {
     };
     harness.receive(beat(true)).await.unwrap();
     let format = WITH_MOUNTS;
-    harness
-        .state
-        .apply(UpkeepOp::RaiseFormat { format }.into())
-        .unwrap();
+    harness.apply(UpkeepOp::RaiseFormat { format }.into());
     assert_eq!(assemblers(), [0; 0]);
     harness
         .actor

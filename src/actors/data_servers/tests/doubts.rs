@@ -1,12 +1,9 @@
 //! Replicas that are reported as good and do not count, and heartbeats of processes that the leader does not know.
 
-use minfs_proto::v1::BlockChecksums;
-use minfs_state::domain::command::Outcome;
 use minfs_state::domain::formats::WITH_BLOCK_CHECKSUMS;
-use minfs_state::storage::testing::plan_of;
 
 use super::*;
-use crate::testing::{allocate, finalize};
+use crate::sealer::seal_op;
 
 const ONE: BlockId = BlockId(1);
 const DELETE: [DataServerCommand; 1] = [DataServerCommand::Delete(ONE)];
@@ -15,28 +12,10 @@ const DELETE: [DataServerCommand; 1] = [DataServerCommand::Delete(ONE)];
 /// they are old ones.
 async fn leader_with_block(holders: &[u32]) -> Harness {
     let harness = Harness::new().with_three();
-    let apply = |op: Op| harness.state.apply(op).unwrap();
-    apply(
-        UpkeepOp::RaiseFormat {
-            format: WITH_BLOCK_CHECKSUMS,
-        }
-        .into(),
-    );
-    let plan = plan_of(BLOCK, 3, &[1, 2, 3]);
-    let Outcome::Allocated { inode, .. } = apply(allocate("/f", 10, Some(plan))) else {
-        panic!("nothing is allocated")
-    };
-    apply(finalize("/f", inode, 10));
-    apply(
-        UpkeepOp::SealBlocks {
-            checksums: vec![BlockChecksums {
-                guard: None,
-                first_block: 1,
-                crc32c: vec![7],
-            }],
-        }
-        .into(),
-    );
+    let format = WITH_BLOCK_CHECKSUMS;
+    harness.apply(UpkeepOp::RaiseFormat { format }.into());
+    harness.store_block(&[1, 2, 3]);
+    harness.apply(seal_op(&[(1, 7)]).into());
     harness.becomes(1, Role::Leader).await;
     for n in 1..=3 {
         harness

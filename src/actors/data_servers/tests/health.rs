@@ -10,10 +10,7 @@ async fn a_new_leader_allocates_at_once_by_the_replicated_statuses() {
     harness.becomes(1, Role::Leader).await;
     assert!(harness.plan(1).is_ok());
     assert!(harness.reports().await.iter().all(|report| report.alive));
-    harness
-        .state
-        .apply(set_status(2, ServerStatus::Unhealthy))
-        .unwrap();
+    harness.apply(set_status(2, ServerStatus::Unhealthy));
     let plan = harness.plan(1).unwrap();
     assert_eq!((plan.replication, plan.servers.len()), (3, 2));
     let alive: Vec<bool> = harness
@@ -23,10 +20,7 @@ async fn a_new_leader_allocates_at_once_by_the_replicated_statuses() {
         .map(|report| report.alive)
         .collect();
     assert_eq!(alive, [true, false, true]);
-    harness
-        .state
-        .apply(set_status(3, ServerStatus::Unhealthy))
-        .unwrap();
+    harness.apply(set_status(3, ServerStatus::Unhealthy));
     let refusal = harness.plan(1).unwrap_err();
     assert_eq!(refusal.kind, RefusalKind::FailedPrecondition);
     assert_eq!(refusal.message, "need 2 healthy DataServers, have 1");
@@ -68,7 +62,7 @@ async fn servers_that_are_silent_or_full_get_no_blocks() {
 #[actix::test]
 async fn successive_allocations_start_at_successive_servers() {
     let harness = Harness::new().with_three();
-    harness.state.apply(register_data_server(4)).unwrap();
+    harness.apply(register_data_server(4));
     harness.becomes(1, Role::Leader).await;
     let mut placed = Vec::new();
     for _ in 0..4 {
@@ -134,7 +128,7 @@ async fn silence_makes_a_server_unhealthy_then_down_and_a_heartbeat_healthy_agai
 #[actix::test]
 async fn every_heartbeat_restarts_the_timeout() {
     let mut harness = Harness::new();
-    harness.state.apply(register_data_server(1)).unwrap();
+    harness.apply(register_data_server(1));
     harness.becomes(1, Role::Leader).await;
     harness.receive(heartbeat(1, vec![])).await.unwrap();
     let between = Instant::now();
@@ -148,10 +142,7 @@ async fn every_heartbeat_restarts_the_timeout() {
 #[actix::test]
 async fn a_new_leader_restarts_the_timeouts() {
     let mut harness = Harness::new().with_three();
-    harness
-        .state
-        .apply(set_status(1, ServerStatus::Unhealthy))
-        .unwrap();
+    harness.apply(set_status(1, ServerStatus::Unhealthy));
     let before = Instant::now();
     harness.becomes(7, Role::Leader).await;
     let after = Instant::now();
@@ -177,7 +168,7 @@ async fn followers_change_no_status() {
 #[actix::test]
 async fn one_change_of_status_is_under_way_and_a_heartbeat_reverts_it() {
     let (mut harness, gate) = Harness::gated();
-    harness.state.apply(register_data_server(1)).unwrap();
+    harness.apply(register_data_server(1));
     harness.becomes(1, Role::Leader).await;
     let late = Instant::now() + TIMEOUT;
     harness.check_health(late).await;

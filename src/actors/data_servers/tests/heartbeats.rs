@@ -64,7 +64,7 @@ async fn a_server_with_a_new_address_or_status_is_registered_again() {
     assert_eq!(harness.proposed().await.len(), 1);
     assert_eq!(harness.state.servers()[0].addr, "elsewhere:9000");
     for lost in [ServerStatus::Unhealthy, ServerStatus::Down] {
-        harness.state.apply(set_status(2, lost)).unwrap();
+        harness.apply(set_status(2, lost));
         assert_eq!(harness.receive(heartbeat(2, vec![])).await, Ok(vec![]));
         assert_eq!(harness.proposed().await, [register_data_server(2)]);
         assert_eq!(harness.state.servers()[1].status, ServerStatus::Healthy);
@@ -123,7 +123,7 @@ async fn without_a_raft_node_registering_is_unavailable() {
         let gone = HeartbeatError::Unavailable("the raft node has stopped".to_owned());
         assert_eq!(harness.receive(heartbeat(1, vec![])).await, Err(gone));
     }
-    harness.state.apply(register_data_server(1)).unwrap();
+    harness.apply(register_data_server(1));
     assert_eq!(
         harness.receive(heartbeat(1, vec![])).await,
         Ok(vec![]),

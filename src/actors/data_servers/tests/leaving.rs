@@ -75,7 +75,7 @@ async fn if_too_few_others_are_left_the_servers_that_left_still_get_blocks() {
 #[actix::test]
 async fn a_new_leader_knows_which_servers_were_withdrawn_before() {
     let harness = Harness::new().with_three();
-    harness.state.apply(register_data_server(4)).unwrap();
+    harness.apply(register_data_server(4));
     harness.becomes(1, Role::Follower).await;
     harness.withdrawn(1).await;
     harness.withdrawn(2).await;

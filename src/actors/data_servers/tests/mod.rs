@@ -7,12 +7,15 @@ use std::rc::Rc;
 
 use actix::Addr;
 use minfs_proto::ids::BlockId;
-use minfs_state::domain::command::{AllocationPlan, Op, Refusal, RefusalKind, UpkeepOp};
+use minfs_state::domain::command::{AllocationPlan, Op, Outcome, Refusal, RefusalKind, UpkeepOp};
 use minfs_state::domain::state::{BlockRun, ServerStatus};
+use minfs_state::storage::testing::plan_of;
 use tokio::sync::Semaphore;
 
 use super::super::raft_node::messages::{ProposeError, Role};
-use super::super::testing::{Probe, TestState, heartbeat, register_data_server, role, wait_until};
+use super::super::testing::{
+    Probe, TestState, allocate, finalize, heartbeat, register_data_server, role, wait_until,
+};
 use super::allocation::AllocationPlanner;
 use super::heartbeats::HeartbeatAnswer;
 use super::messages::*;
@@ -103,6 +106,19 @@ impl Harness {
         self
     }
 
+    fn apply(&self, op: Op) -> Outcome {
+        self.state.apply(op).unwrap()
+    }
+
+    /// Stores a file with one block, whose replicas are placed on `servers`.
+    fn store_block(&self, servers: &[u32]) {
+        let plan = plan_of(BLOCK, servers.len() as u32, servers);
+        let Outcome::Allocated { inode, .. } = self.apply(allocate("/f", 10, Some(plan))) else {
+            panic!("nothing is allocated")
+        };
+        self.apply(finalize("/f", inode, 10));
+    }
+
     async fn becomes(&self, term: u64, now: Role) {
         self.term.set(term);
         self.actor.send(role(term, now)).await.unwrap();
@@ -166,7 +182,7 @@ fn departure(id: &str, connection: Option<u64>) -> DataServerLeft {
 async fn leader_of(count: u32) -> Harness {
     let harness = Harness::new();
     for n in 1..=count {
-        harness.state.apply(register_data_server(n)).unwrap();
+        harness.apply(register_data_server(n));
     }
     harness.becomes(1, Role::Leader).await;
     for n in 1..=count {

@@ -150,7 +150,7 @@ async fn a_surplus_replica_stays_until_the_others_are_reported_again() {
 #[actix::test]
 async fn a_server_is_registered_again_before_it_gets_orders() {
     let harness = leader_with_reports().await;
-    harness.state.apply(set_status(2, ServerStatus::Down)).unwrap();
+    harness.apply(set_status(2, ServerStatus::Down));
     harness.fsck(1, &[7], vec![]).await;
     assert_eq!(harness.orders_for(2, &[]).await, [copy(7)]);
     assert_eq!(harness.state.servers()[1].status, ServerStatus::Healthy);
@@ -207,12 +207,9 @@ async fn reports_are_complete_when_all_servers_that_are_not_down_reported_or_aft
     harness.orders_for(1, &[]).await;
     harness.orders_for(2, &[]).await;
     assert!(!harness.all_reports().await.complete);
-    harness
-        .state
-        .apply(set_status(3, ServerStatus::Unhealthy))
-        .unwrap();
+    harness.apply(set_status(3, ServerStatus::Unhealthy));
     assert!(!harness.all_reports().await.complete, "server 3 may still report");
-    harness.state.apply(set_status(3, ServerStatus::Down)).unwrap();
+    harness.apply(set_status(3, ServerStatus::Down));
     assert!(harness.all_reports().await.complete);
     harness.becomes(2, Role::Leader).await;
     assert!(

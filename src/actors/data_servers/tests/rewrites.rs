@@ -46,12 +46,12 @@ async fn each_data_server_writes_one_file_anew_at_a_time() {
     let Ok(Outcome::Allocated { inode, .. }) = allocated else {
         panic!("{allocated:?}")
     };
-    harness.state.apply(finalize("/f", inode, 3)).unwrap();
-    harness.state.apply(mkdir("/gone")).unwrap();
+    harness.apply(finalize("/f", inode, 3));
+    harness.apply(mkdir("/gone"));
     for path in ["/a", "/b", "/gone/x"] {
         harness.join(path);
     }
-    harness.state.apply(delete("/gone")).unwrap();
+    harness.apply(delete("/gone"));
 
     assert_eq!(harness.rewrite_of(1).await.as_deref(), Some("/a"));
     assert_eq!(harness.rewrite_of(2).await.as_deref(), Some("/b"));
@@ -59,7 +59,7 @@ async fn each_data_server_writes_one_file_anew_at_a_time() {
         assert_eq!(harness.rewrite_of(n).await, None, "{n}");
     }
     // The first file does not need a rewrite any more.
-    harness.state.apply(delete("/a")).unwrap();
+    harness.apply(delete("/a"));
     harness.join("/c");
     assert_eq!(harness.rewrite_of(1).await.as_deref(), Some("/c"));
     assert_eq!(harness.rewrite_of(3).await, None);

@@ -1,27 +1,19 @@
 //! Which DataServers the sealer must hear before it seals a block, according to the registry's reports.
 
 use minfs_proto::reports::BlockChanges;
-use minfs_state::domain::command::Outcome;
 use minfs_state::domain::tables::ReadTables;
-use minfs_state::storage::testing::plan_of;
 
 use super::*;
 use crate::gateway::Locator;
 use crate::sealer::search::reachable;
-use crate::testing::{allocate, finalize};
+use crate::testing::move_replica;
 
 /// A leader of three DataServers, with one block that repairs have moved from the first over the second to the third.
 async fn leader_with_moved_block() -> Harness {
     let harness = leader_of(3).await;
-    let apply = |op: Op| harness.state.apply(op).unwrap();
-    let Outcome::Allocated { inode, .. } = apply(allocate("/f", 10, Some(plan_of(BLOCK, 1, &[1])))) else {
-        panic!("nothing is allocated")
-    };
-    apply(finalize("/f", inode, 10));
-    let block = BlockId(1);
-    for (from, to) in [(ServerId(1), ServerId(2)), (ServerId(2), ServerId(3))] {
-        apply(UpkeepOp::MoveReplica { block, from, to }.into());
-    }
+    harness.store_block(&[1]);
+    harness.apply(move_replica(1, 1, 2));
+    harness.apply(move_replica(1, 2, 3));
     harness
 }
 
@@ -56,7 +48,7 @@ async fn a_replica_is_asked_while_its_deletion_is_checked() {
 #[actix::test]
 async fn an_earlier_holder_that_does_not_run_is_awaited() {
     let harness = leader_with_moved_block().await;
-    harness.state.apply(set_status(2, ServerStatus::Down)).unwrap();
+    harness.apply(set_status(2, ServerStatus::Down));
     assert_eq!(asked(&harness).await, None);
     harness.receive(heartbeat(2, vec![1])).await.unwrap();
     assert_eq!(asked(&harness).await.unwrap().len(), 2);

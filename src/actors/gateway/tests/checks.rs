@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use minfs_proto::admin::{
     BlockProblem, CheckFilesRequest, CheckFilesResponse, CheckStopRequest, FileCounts, FileProblem, FileState,
 };
-use minfs_proto::ids::{BlockId, InodeId};
+use minfs_proto::ids::InodeId;
 use minfs_state::storage::testing::plan_of;
 
 use super::*;
@@ -74,11 +74,7 @@ async fn every_state_of_a_file_is_reported() {
         },
     ];
     rig.with(move |neighbour, _| {
-        let moved = Op::Upkeep(UpkeepOp::MoveReplica {
-            block: BlockId(4),
-            from: ServerId(2),
-            to: ServerId(4),
-        });
+        let moved = crate::testing::move_replica(4, 2, 4);
         neighbour.apply_ops(vec![moved]);
         neighbour.reports = reports;
     })
@@ -278,11 +274,7 @@ async fn only_the_leader_checks_files() {
     assert_eq!(refusal(rig.check("", "", 1).await), unknown);
     let other = leader("meta-9", "localhost:9099");
     rig.tell(news(2, Role::Follower, Some(other))).await;
-    let named = (
-        Code::Unavailable,
-        "not the leader".to_owned(),
-        Some("localhost:9099".to_owned()),
-    );
+    let named = redirection();
     assert_eq!(refusal(rig.check("", "", 1).await), named);
     assert!(rig.with(|neighbour, _| neighbour.reads.is_empty()).await);
 

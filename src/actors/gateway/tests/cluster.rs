@@ -293,11 +293,7 @@ async fn a_forwarded_request_is_not_forwarded_again() {
     first
         .tell(news(2, Role::Follower, Some(leader("meta-9", "localhost:9099"))))
         .await;
-    let expected = (
-        Code::Unavailable,
-        "not the leader".to_owned(),
-        Some("localhost:9099".to_owned()),
-    );
+    let expected = redirection();
     assert_eq!(refusal(follower.beat("ds-1", "h:1").await), expected);
     assert_eq!(refusal(follower.cluster_info().await), expected);
     assert_eq!(refusal(follower.replication("/").await), expected);

@@ -431,6 +431,12 @@ impl Handler<GetStatus> for Neighbour {
     }
 }
 
+/// The refusal of a follower that knows the leader.
+fn redirection() -> (Code, String, Option<String>) {
+    let leader = "localhost:9099".to_owned();
+    (Code::Unavailable, "not the leader".to_owned(), Some(leader))
+}
+
 /// A running gateway, the scripted actor and a client.
 struct Rig {
     addr: SocketAddr,

@@ -172,11 +172,7 @@ async fn a_moved_replica_has_its_new_address() {
     let rig = Rig::with_data_servers(4).await;
     rig.write("/f", 4).await;
     rig.with(|neighbour, _| {
-        let op = Op::Upkeep(UpkeepOp::MoveReplica {
-            block: BlockId(1),
-            from: ServerId(2),
-            to: ServerId(4),
-        });
+        let op = testing::move_replica(1, 2, 4);
         neighbour.apply_ops(vec![op]);
     })
     .await;

@@ -177,11 +177,7 @@ async fn only_a_confirmed_leader_answers() {
     rig.with(|neighbour, _| neighbour.held_back = 5).await;
     let other = leader("meta-9", "localhost:9099");
     rig.tell(news(2, Role::Follower, Some(other))).await;
-    let named = (
-        Code::Unavailable,
-        "not the leader".to_owned(),
-        Some("localhost:9099".to_owned()),
-    );
+    let named = redirection();
     assert_eq!(refusal(rig.upkeep().await), named);
     assert_eq!(refusal(rig.allow().await), named);
 

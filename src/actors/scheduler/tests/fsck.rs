@@ -149,11 +149,7 @@ async fn a_record_changes_when_the_copy_is_reported() {
 
     harness.reports(3, &[1]);
     harness.fsck().await;
-    let op = Op::Upkeep(UpkeepOp::MoveReplica {
-        block: BlockId(1),
-        from: ServerId(2),
-        to: ServerId(3),
-    });
+    let op = crate::testing::move_replica(1, 2, 3);
     assert_eq!(harness.proposed().await, [op]);
     assert_eq!(moved(&harness), Some(ids(&[1, 3])));
     let nothing = RepairReplicas {

@@ -65,11 +65,7 @@ fn build(steps: &[Step]) -> TestState {
                 let deleted = state.apply(delete(&path(name)));
                 deleted.and_then(|_| state.apply(expire_all()))
             }
-            Step::Move { block } => state.apply(Op::Upkeep(UpkeepOp::MoveReplica {
-                block: BlockId(*block),
-                from: ServerId(1),
-                to: ServerId(3),
-            })),
+            Step::Move { block } => state.apply(crate::testing::move_replica(*block, 1, 3)),
             Step::Release { first } => state.apply(Op::Upkeep(UpkeepOp::ReleaseGarbage {
                 runs: vec![BlockId(*first)],
             })),

@@ -346,14 +346,6 @@ fn finalize_staged(raw: &str, inode: u64, size: u64, first: u64) -> Op {
     op
 }
 
-fn move_replica(block: u64, from: u32, to: u32) -> Op {
-    Op::Upkeep(UpkeepOp::MoveReplica {
-        block: BlockId(block),
-        from: ServerId(from),
-        to: ServerId(to),
-    })
-}
-
 fn abandon(runs: &[u64]) -> Op {
     Op::Upkeep(UpkeepOp::AbandonWrites {
         runs: runs.iter().copied().map(BlockId).collect(),

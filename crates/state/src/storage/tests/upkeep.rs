@@ -40,14 +40,9 @@ fn an_abandoned_plain_write_leaves_an_empty_file_without_blocks() {
     };
     assert_eq!(find(&storage, "/f"), Some(entry));
     assert_eq!(garbage(&storage), [(1, 3, GarbageReason::Abandoned, 30)]);
-    assert_refused(
-        &mut storage,
-        vec![(
-            finalize("/f", 2, 1),
-            FailedPrecondition,
-            "no write is open, and the file has 0 bytes, not 1: /f",
-        )],
-    );
+    let op = finalize("/f", 2, 1);
+    let why = "no write is open, and the file has 0 bytes, not 1: /f";
+    assert_refused(&mut storage, vec![(op, FailedPrecondition, why)]);
     apply_op(&mut storage, finalize("/f", 2, 0)).unwrap();
     apply_op(&mut storage, allocate("/f", 4, 4, &[1, 2])).unwrap();
     apply_op(&mut storage, finalize("/f", 2, 4)).unwrap();
@@ -70,14 +65,9 @@ fn an_abandoned_staged_write_leaves_only_garbage() {
         [("writes", 2), ("garbage", 2), ("meta", 1)].into()
     );
     assert_eq!(paths(&storage), ["/f"]);
-    assert_refused(
-        &mut storage,
-        vec![(
-            finalize_staged("/f", 3, 8, 2),
-            NotFound,
-            "no staged write of inode 3 begins with block 2: /f",
-        )],
-    );
+    let op = finalize_staged("/f", 3, 8, 2);
+    let why = "no staged write of inode 3 begins with block 2: /f";
+    assert_refused(&mut storage, vec![(op, NotFound, why)]);
 }
 
 #[test]

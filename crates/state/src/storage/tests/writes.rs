@@ -168,14 +168,9 @@ fn finalizing_a_staged_write_replaces_the_file_in_one_step() {
     let new = find(&storage, "/d/f").unwrap();
     assert_eq!((new.inode, new.size, new.mtime_ms), (InodeId(4), 5, 7_000));
     assert_eq!(find(&storage, "/").unwrap().size, 5);
-    assert_refused(
-        &mut storage,
-        vec![(
-            finalize("/d/f", 3, 1),
-            FailedPrecondition,
-            "/d/f is inode 4 now, not 3",
-        )],
-    );
+    let op = finalize("/d/f", 3, 1);
+    let why = "/d/f is inode 4 now, not 3";
+    assert_refused(&mut storage, vec![(op, FailedPrecondition, why)]);
     // The old blocks are garbage when the past has expired.
     assert_eq!(garbage(&storage), []);
     apply(&mut storage, &[at(8_000, reclaim(10, Stamp::PRESENT))]);
@@ -288,14 +283,9 @@ fn staged_writes_respect_the_maximum_size_of_all_files() {
     ] {
         apply_op(&mut storage, op).unwrap();
     }
-    assert_refused(
-        &mut storage,
-        vec![(
-            finalize_staged("/b", 3, 6, 2),
-            FailedPrecondition,
-            "all files together would have more than 2^63 bytes",
-        )],
-    );
+    let op = finalize_staged("/b", 3, 6, 2);
+    let why = "all files together would have more than 2^63 bytes";
+    assert_refused(&mut storage, vec![(op, FailedPrecondition, why)]);
     // The size of the replaced file does not count.
     apply_op(&mut storage, finalize_staged("/a", 4, huge, 3)).unwrap();
     assert_eq!(find(&storage, "/").unwrap().size, huge);
@@ -410,14 +400,9 @@ fn staged_and_plain_writes_of_one_file_are_independent() {
         None,
         "the open plain write was overwritten with its file"
     );
-    assert_refused(
-        &mut storage,
-        vec![(
-            finalize("/f", 3, 8),
-            FailedPrecondition,
-            "/f is inode 2 now, not 3",
-        )],
-    );
+    let op = finalize("/f", 3, 8);
+    let why = "/f is inode 2 now, not 3";
+    assert_refused(&mut storage, vec![(op, FailedPrecondition, why)]);
     // A staged write can be finalized after its file was deleted, and after a new file was created.
     for op in [
         stage("/f", 4, 4, &[1, 2]), // inode 4, block 4
