@@ -9,9 +9,8 @@ use minfs_proto::metadata;
 use minfs_proto::v1::{self, Quota, file_system_client::FileSystemClient};
 
 use crate::large_files::one_node;
-use crate::support::blocks::DataServers;
 use crate::support::claims::{claim, repeat};
-use crate::support::cluster::{Cluster, Setup, connect, shared_turn};
+use crate::support::cluster::{connect, shared_turn};
 
 const MIB: u64 = 1 << 20;
 

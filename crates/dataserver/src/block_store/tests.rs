@@ -7,7 +7,6 @@ use tempfile::TempDir;
 
 use super::layout::Kind;
 use super::*;
-pub use crate::testing::some_bytes as bytes;
 
 /// The number of temporary files.
 fn unfinished(dir: &Path) -> usize {
@@ -58,6 +57,13 @@ pub fn inventory(good: &[u64], corrupt: &[u64]) -> Inventory {
         good: good.to_vec(),
         corrupt: corrupt.to_vec(),
     }
+}
+
+/// Test data without repetitions.
+pub fn bytes(length: usize, seed: u8) -> Vec<u8> {
+    (0..length)
+        .map(|at| (at as u8).wrapping_mul(31).wrapping_add((at >> 8) as u8) ^ seed)
+        .collect()
 }
 
 #[test]
