@@ -16,9 +16,9 @@ use minfs_security::Secrets;
 use crate::actors::gateway::owner_of;
 use crate::actors::unix_ms;
 use crate::domain::history::thinning::drop_lost_versions;
-use crate::domain::state::{DataServer, ServerMode, ServerStatus};
+use crate::domain::state::{DataServer, ServerMode, ServerStatus, Stamp};
 use crate::domain::tables::{ReadTables, Tables};
-use crate::storage::tables::with_replication;
+use crate::storage::tables::{StateTxn, with_replication};
 use crate::storage::{Storage, StorageError};
 
 /// Writes records of the backup to `storage`. If `defaults` gives the `cluster.default_replication` of the old and the
@@ -51,11 +51,19 @@ fn replication(own: u32, old: u32, new: u32) -> u32 {
     }
 }
 
+/// Changes the state in one transaction, without a new log entry.
+fn edit(
+    storage: &mut Storage,
+    write: impl FnOnce(&mut StateTxn<'_>) -> Result<(), StorageError>,
+) -> Result<(), StorageError> {
+    let applied = storage.progress()?.applied.unwrap_or_default();
+    storage.fill(&applied, write)
+}
+
 /// Removes the temporary snapshot that protected the blocks during the backup. If `are_lost` is set, also marks all
 /// DataServers as forgotten. A forgotten DataServer that does send a heartbeat is registered again.
 pub(super) fn leave_behind(storage: &mut Storage, are_lost: bool) -> Result<(), StorageError> {
-    let applied = storage.progress()?.applied.unwrap_or_default();
-    storage.fill(&applied, |txn| {
+    edit(storage, |txn| {
         // A snapshot taken at the backup's last change protects no deleted files, because nothing was deleted after it.
         // So its record can simply be removed.
         let now = txn.counters()?.last_stamp;
@@ -89,9 +97,18 @@ pub(super) fn drop_versions_without(storage: &mut Storage, lacking: &[u64]) -> R
             .get(lacking.partition_point(|block| *block < blocks.start))
             .is_some_and(|block| *block < blocks.end)
     };
-    let applied = storage.progress()?.applied.unwrap_or_default();
-    storage.fill(&applied, |txn| {
+    edit(storage, |txn| {
         drop_lost_versions(txn, unix_ms(), &is_lost).map(drop)
+    })
+}
+
+/// Makes the history's age count from the restore. A backup has no settings, so the new site's `history.keep` may be
+/// shorter than the old one until the operator has set it.
+pub(super) fn renew_history(storage: &mut Storage) -> Result<(), StorageError> {
+    edit(storage, |txn| {
+        let counters = txn.counters()?;
+        // With this horizon, the new mark replaces all others.
+        txn.put_mark(counters.served_ms, counters.last_stamp, Stamp::PRESENT)
     })
 }
 
@@ -101,8 +118,7 @@ pub(super) fn end_rule_of_encryption(storage: &mut Storage) -> io::Result<bool> 
     let mut counters = storage.reader().read(|view| view.counters())?;
     let was_required = std::mem::take(&mut counters.encryption_required);
     if was_required {
-        let applied = storage.progress()?.applied.unwrap_or_default();
-        storage.fill(&applied, |txn| txn.put_counters(counters))?;
+        edit(storage, |txn| txn.put_counters(counters))?;
     }
     Ok(was_required)
 }
@@ -125,8 +141,7 @@ pub(super) fn carry_keys_over(storage: &mut Storage, former: Vec<u8>, security: 
             }
         }
     }
-    let applied = storage.progress()?.applied.unwrap_or_default();
-    Ok(storage.fill(&applied, |txn| {
+    Ok(edit(storage, |txn| {
         users.iter().try_for_each(|user| txn.put_user(user))
     })?)
 }
@@ -134,6 +149,23 @@ pub(super) fn carry_keys_over(storage: &mut Storage, former: Vec<u8>, security: 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::domain::command::UpkeepOp;
+    use crate::domain::history::expiry::horizon_for;
+    use crate::storage::testing::{command_at, log_record, mkdir, storage_options};
+
+    #[test]
+    fn the_restored_history_expires_only_after_the_new_site_has_served_for_its_retention() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut storage = Storage::open(&storage_options(dir.path(), 1 << 26)).unwrap();
+        let served = || UpkeepOp::AddServedTime { ms: 1000 }.into();
+        let commands = [mkdir("/a"), served(), served(), served()].map(|op| command_at(1, op));
+        storage.apply(&[log_record(1, &commands)]).unwrap();
+        let reader = storage.reader();
+        let expires_at = |ms| reader.read(|view| horizon_for(view, ms, 500)).unwrap() > Stamp::default();
+        assert!(expires_at(3000));
+        renew_history(&mut storage).unwrap();
+        assert_eq!([3000, 3499, 3500].map(expires_at), [false, false, true]);
+    }
 
     #[test]
     fn files_follow_the_default_replication_of_the_new_cluster() {

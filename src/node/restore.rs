@@ -267,6 +267,7 @@ impl Restoration {
                 new_site::put_records(storage, &records, replication).map_err(io::Error::from)
             };
             self.place.read(&self.manifest, put).await?;
+            new_site::renew_history(storage)?;
             if self.manifest.content.is_some() {
                 new_site::leave_behind(storage, self.is_new_site)?;
             }
