@@ -1,6 +1,6 @@
-"""What events cost: their delay, the rate of puts, and a restart with a million keys. It needs wrk and nginx.
+"""What events cost: their delay, and the rate of puts. It needs wrk and nginx.
 
-    MINFS_BIN_DIR=target/release python3 tests/integrations/bench.py [delay] [rate] [restart]
+    MINFS_BIN_DIR=target/release python3 tests/integrations/bench.py [delay] [rate]
 """
 
 import re
@@ -69,28 +69,7 @@ def rate():
         site.kill()
 
 
-def restart():
-    receiver = Receiver()
-    site = sites.Server("--webhooks", saved({"targets": {"hook": {"url": receiver.url, "buckets": ["b"]}}}))
-    site.minfs("mkdir", "/many")
-    site.fill("/many/0", {f"{number // 1000}/{number}": "x" for number in range(10_000)})
-    for number in range(1, 100):
-        site.minfs("cp", "-r", "minfs:/many/0", f"minfs:/many/{number}")
-    # The bucket gets its first rule after its keys. Otherwise a million events would be sent before the measured one.
-    site.minfs("mv", "/many", "/b")
-    site.minfs("apply", saved({"buckets": {"b": {"notifications": [{"target": "hook"}]}}}))
-    wait_for_put(site, receiver, "first")
-    assert {it["key"] for it in receiver.records} == {"first"}
-    for name, stop in [("SIGTERM", site.process.terminate), ("SIGKILL", lambda: site.process.kill())]:
-        stop()
-        site.process.wait()
-        before = len(receiver.records)
-        site.start()
-        seconds = wait_for_put(site, receiver, name)
-        print(f"a million keys, after {name}: the first event takes {seconds:.1f} s; {len(receiver.records) - before - 1} come twice")
-
-
 if subprocess.run([servers.ROOT / "scripts/checks/optimized.sh", servers.PROGRAMS], check=False).returncode != 0:
     sys.exit(1)
-for part in sys.argv[1:] or ["delay", "rate", "restart"]:
-    {"delay": delay, "rate": rate, "restart": restart}[part]()
+for part in sys.argv[1:] or ["delay", "rate"]:
+    {"delay": delay, "rate": rate}[part]()

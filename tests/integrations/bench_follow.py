@@ -1,12 +1,11 @@
-"""Measures what `minfs backup follow` costs: the source's work, or, among FILES files, the bytes of each kind of change.
+"""Measures what `minfs backup follow` costs its source.
 
-Usage: MINFS_BIN_DIR=target/release unshare --net --mount python3 tests/integrations/bench_follow.py [FILES]
+Usage: MINFS_BIN_DIR=target/release unshare --net --mount python3 tests/integrations/bench_follow.py
 """
 
 import os
 import statistics
 import subprocess
-import sys
 import time
 from pathlib import Path
 
@@ -14,7 +13,7 @@ import peers  # noqa: F401 (it finds boto3)
 
 # isort: split
 from sites import mount, servers
-from test_follow import MIB, Case, Follower, patch
+from test_follow import Case, Follower
 
 BATCH = 20_000
 ROUNDS = 7
@@ -65,41 +64,11 @@ def cost_at_the_source(case, tree):
             print(f"{work.__name__}, {what}: {statistics.median(ratios):.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f}) times {base:.2f} s")
 
 
-def cost_of_changes(case, tree, files):
-    site = case.site("--bucket", "top")
-    top = mount(case, site) / "top"
-    for number in range(files // BATCH):
-        put(site, tree, number)
-    began = time.monotonic()
-    far = Follower(case, site.options, every="5s")
-    far.catch_up(1200)
-    print(f"the first backup of {files} files: {time.monotonic() - began:.0f} s")
-    for name, change in {
-        "a new file of 32 MiB": lambda: site.put("/top/large", os.urandom(32 * MIB)),
-        "a new file of 100 bytes": lambda: site.put("/top/small", os.urandom(100)),
-        "a renamed folder": lambda: site.minfs("mv", "/top/0", "/top/renamed"),
-        "a patch of 4 KiB": lambda: patch(top / "large", MIB, os.urandom(4096)),
-        "a deleted file": lambda: site.minfs("rm", "/top/large"),
-        "nothing": far.catch_up,
-    }.items():
-        steps, content = len(far.steps()), far.content_bytes()
-        change()
-        far.catch_up()
-        print(f"{name}: {sum(it.stat().st_size for it in far.steps()[steps:])} bytes of steps, {far.content_bytes() - content} of bundles")
-    began = time.monotonic()
-    case.site("--restore", far.vault).kill()
-    print(f"the far site serves after {time.monotonic() - began:.0f} s")
-    print("the follower's peak memory:", int(Path(f"/proc/{far.process.pid}/status").read_text().split("VmHWM:")[1].split()[0]) >> 10, "MiB")
-
-
 if __name__ == "__main__":
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     owner = Case()
     try:
         batch = servers.local_tree({f"{number // 100}/{number}": os.urandom(100) for number in range(BATCH)})
-        if sys.argv[1:]:
-            cost_of_changes(owner, batch, int(sys.argv[1]))
-        else:
-            cost_at_the_source(owner, batch)
+        cost_at_the_source(owner, batch)
     finally:
         owner.doCleanups()
