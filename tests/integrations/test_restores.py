@@ -96,6 +96,24 @@ class Restores(unittest.TestCase):
         owned = (top / "owned").stat()
         self.assertEqual((owned.st_uid, owned.st_gid, owned.st_mode & 0o7777), (5000, 6000, 0o604))
 
+    def test_a_restore_onto_a_nearly_full_disk_keeps_the_history(self):
+        site, place, disk = self.start(), servers.local_tree({}), servers.local_tree({})
+        site.put("/gone", "text")
+        site.minfs("rm", "/gone")
+        site.minfs("backup", "create", "--with-content", place)
+        subprocess.run(["mount", "-t", "tmpfs", "-o", "size=800m", "none", disk], check=True)
+        self.addCleanup(subprocess.run, ["umount", "--lazy", disk], check=True)
+        subprocess.run(["fallocate", "--length", "660m", disk / "other"], check=True)
+        site.kill()
+        site.data, site.more = disk / "data", ["--restore", place]
+        site.start()
+        self.assertIn(b"deleted", site.minfs("log", "/gone"))
+        self.assertNotIn(b"history expires early", site.minfs("cluster"))
+        site.kill()
+        site.more = []
+        site.start()
+        servers.until("the default holds again", lambda: b"nor the history" in site.attempt("log", "/gone").stderr)
+
     def test_the_acl_of_a_bucket_survives_a_rename_and_a_restore_but_no_copy(self):
         site = self.start("--bucket", "first")
         s3 = site.s3

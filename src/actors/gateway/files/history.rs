@@ -85,7 +85,9 @@ pub(super) async fn history(
         let place = place.map_err(Refusal::from)?;
         let first = view.next_past(place.directory, &place.name, Stamp::default())?;
         if place.entry.is_none() && first.is_none_or(|(name, _)| name != place.name) {
-            return Err(Refusal::not_found(format!("there never was anything: {target}")).into());
+            return Err(
+                Refusal::not_found(format!("neither the present nor the history has {target}")).into(),
+            );
         }
         let after = end_of_older(view, &place, newest)?;
         // The stream does not keep the entry, which may be large.
