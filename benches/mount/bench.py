@@ -7,7 +7,6 @@ import statistics
 import subprocess
 import sys
 import tempfile
-import time
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -15,11 +14,6 @@ from systems import SYSTEMS, Site, free_ports
 
 # The seconds of each round, by workload. None: it failed.
 Times = dict[str, list[float | None]]
-
-THREE_COPIES = "Writing and flushing three local copies"
-
-# Other ways to move the large file, and the workloads that they are compared with.
-TRANSFERS = {THREE_COPIES: "write-large-fsync", "`minfs put`": "write-large-fsync", "`minfs get`": "read-large-cold"}
 
 
 def run_workloads(site: Site, times: Times, scale: int, limit: int) -> str:
@@ -38,21 +32,6 @@ def run_workloads(site: Site, times: Times, scale: int, limit: int) -> str:
     return sizes
 
 
-def run_transfers(site: Site, times: Times, scale: int) -> None:
-    content = os.urandom(256 // scale << 20)
-    began = time.monotonic()
-    for large in (site.dir / f"large-{n}" for n in range(3)):
-        with large.open("wb") as file:
-            file.write(content)
-            os.fsync(file)
-    times.setdefault(THREE_COPIES, []).append(time.monotonic() - began)
-    # As in the workloads, what is read goes to no disk.
-    for name, arguments in [("put", [str(large), "/large"]), ("get", ["/large", os.devnull])]:
-        began = time.monotonic()
-        site.run(*site.minfs(name, *arguments))
-        times.setdefault(f"`minfs {name}`", []).append(time.monotonic() - began)
-
-
 def median(times: Times, name: str) -> float | None:
     rounds = times.get(name, [None])
     return None if None in rounds else statistics.median(seconds or 0.0 for seconds in rounds)
@@ -66,7 +45,7 @@ def ratio(other: float | None, ours: float | None) -> str:
     return f"{other / ours:.2f}" if other and ours else ""
 
 
-def report(results: dict[str, Times], transfers: Times) -> None:
+def report(results: dict[str, Times]) -> None:
     ours = results.get("minfs", {})
     peers = [name for name in results if not name.startswith("minfs") and ours]
     heads = [f"{SYSTEMS[name].title}, s" for name in results] + [f"rate against {SYSTEMS[name].title}" for name in peers]
@@ -75,9 +54,6 @@ def report(results: dict[str, Times], transfers: Times) -> None:
         seconds = [shown(median(times, workload)) for times in results.values()]
         rows.append([workload, *seconds, *(ratio(median(results[name], workload), median(ours, workload)) for name in peers)])
     print(*(f"| {' | '.join(row)} |" for row in rows), sep="\n", end="\n\n")
-    for command in transfers:
-        workload, took = TRANSFERS[command], median(transfers, command)
-        print(f"- {command} takes {shown(took)} s: {workload} has {ratio(took, median(ours, workload))} of its rate.")
     for name in results:
         print(f"- {SYSTEMS[name].title}: {SYSTEMS[name].durable}")
 
@@ -92,7 +68,6 @@ def main() -> None:
         parser.error(f"the systems are {', '.join(SYSTEMS)}, and the scale is 1 to 250")
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     results: dict[str, Times] = {name: {} for name in options.systems}
-    transfers: Times = {}
     sizes = ""
     for name in options.systems * options.rounds:
         print(f"--- {SYSTEMS[name].title}", file=sys.stderr)
@@ -102,10 +77,8 @@ def main() -> None:
             # What the system before has left unflushed must not slow this one.
             os.sync()
             sizes = run_workloads(site, results[name], options.scale, options.limit) or sizes
-            if name == "minfs":
-                run_transfers(site, transfers, options.scale)
     print(f"{sizes}; the median of {options.rounds}. With a rate above 1, MinFS is faster.\n")
-    report(results, transfers)
+    report(results)
 
 
 main()

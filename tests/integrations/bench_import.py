@@ -50,4 +50,3 @@ peers.alias("old", URL)
 ROUNDS = int(sys.argv[1]) if sys.argv[1:] else 3
 compare(4 << 10, 2000, ROUNDS)
 compare(32 << 20, 12, ROUNDS)
-compare(4 << 10, 20000, 1)
