@@ -653,27 +653,7 @@ fn check_what_clients_exchange_with_dataservers(goldens: &mut Goldens) {
 }
 
 #[test]
-fn messages_between_clients_and_metaservers_keep_their_bytes() {
-    check_what_clients_exchange_with_metaservers(&mut Goldens::default());
-}
-
-#[test]
-fn messages_between_dataservers_and_metaservers_keep_their_bytes() {
-    check_what_dataservers_exchange_with_metaservers(&mut Goldens::default());
-}
-
-#[test]
-fn deprecated_messages_keep_their_bytes() {
-    check_what_the_write_ahead_log_left(&mut Goldens::default());
-}
-
-#[test]
-fn messages_between_clients_and_dataservers_keep_their_bytes() {
-    check_what_clients_exchange_with_dataservers(&mut Goldens::default());
-}
-
-#[test]
-fn every_message_of_the_package_has_golden_bytes() {
+fn every_message_of_the_package_keeps_its_golden_bytes() {
     let mut goldens = Goldens::default();
     check_what_clients_exchange_with_metaservers(&mut goldens);
     check_what_dataservers_exchange_with_metaservers(&mut goldens);

@@ -26,6 +26,9 @@ const HANDLED: Duration = Duration::from_secs(1);
 /// unknown and may be SIGKILL.
 const UNREACHABLE: Duration = Duration::from_secs(5);
 
+/// The time after which a thread that is not visible in `/proc` is assumed to have processed its reply.
+pub(crate) const UNSEEN: Duration = Duration::from_millis(20);
+
 /// The kernel's task flag `PF_EXITING`, as shown in `/proc/PID/stat`.
 const EXITING: u64 = 4;
 
@@ -113,10 +116,8 @@ pub(crate) fn is_umount(thread: u32) -> bool {
 /// Waits until `thread` has processed the reply that was sent to it, or is blocked in the kernel. Returns whether it is
 /// blocked. A reply only wakes the thread, and the thread itself puts the reply into the kernel's cache.
 pub(crate) async fn has_run(thread: u32) -> bool {
-    /// The CPU time, in nanoseconds, after which a thread is assumed to have processed its reply. For a thread that is
-    /// not visible in `/proc`, the mount waits for `UNSEEN` instead.
+    /// The CPU time, in nanoseconds, after which a thread is assumed to have processed its reply.
     const ENOUGH: u64 = 100_000;
-    const UNSEEN: Duration = Duration::from_millis(20);
     let read = |name| read_to_string(format!("/proc/{thread}/{name}")).unwrap_or_default();
     let mut first = None;
     loop {

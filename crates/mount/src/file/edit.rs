@@ -11,6 +11,7 @@ use minfs_client::proto::v1::write_range::Source;
 use minfs_client::proto::v1::{ExpectedBlock, SharedBytes, Write, WriteRange};
 use minfs_client::{Error, Operation, sse_c};
 
+use super::pages::Call;
 use super::{File, OpenFile, Placement, SMALL};
 use crate::attributes::now;
 use crate::errno::Result;
@@ -100,7 +101,7 @@ impl OpenFile {
         if write != Write::default() {
             self.file.change(fs, pid, write).await?;
         }
-        self.file.state().kernel.write(end, pid);
+        self.file.state().kernel.reply(Call::Write, end, pid);
         Ok(())
     }
 
@@ -152,7 +153,10 @@ impl OpenFile {
             }
         }
         if at > range.start {
-            self.file.state().kernel.write(offset + (at - range.start), pid);
+            self.file
+                .state()
+                .kernel
+                .reply(Call::Write, offset + (at - range.start), pid);
         }
         // Detect the final call of a whole-file copy. A large file takes several calls, each starting at a multiple of
         // `MAX_COPY`.

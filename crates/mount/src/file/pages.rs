@@ -9,7 +9,8 @@
 //! a cached page came from, programs read those zeros, which nobody wrote. FUSE cannot update the size and the pages
 //! atomically. The kernel behaves as follows:
 //!
-//! - When a reply carries a larger size, the kernel adopts the size first and drops its pages afterwards.
+//! - When a reply carries another size, the kernel adopts that size first. At an unknown later time, it clears the last
+//!   page from that size on, even if the file has grown again. Only then does it drop its pages.
 //! - The only way to raise the size without a reply is to store data in the page cache (`FUSE_NOTIFY_STORE`).
 //! - Only a reply with attributes, or a short read, lowers the size. The kernel silently ignores both if a
 //!   notification, a write or another reply has touched the file since the request (`attr_version` in `fs/fuse`).
@@ -25,11 +26,14 @@
 //! wait. The mount makes the kernel request the attributes until it has measured that the kernel's size is 40 (see the
 //! module `probe`). Then `ceiling` becomes 40, too.
 //!
-//! # Invariant
+//! # Invariants
 //!
-//! The kernel's size never exceeds `ceiling`, and no cached page comes from a version that is shorter than `ceiling`.
+//! - The kernel's size never exceeds `ceiling`, and no cached page comes from a version shorter than `ceiling`.
+//! - Only the replies to a truncation and to a probe change the kernel's size, and the size does not grow until the
+//!   kernel has finished with such a reply. Every other reply has the kernel's size, or is voided by a notification.
 
 use std::ops::Range;
+use std::time::Instant;
 
 /// What the mount knows about the kernel's cached size and pages of one file.
 #[derive(Debug, Default)]
@@ -49,17 +53,26 @@ pub(super) struct KernelView {
     pub resizing: u32,
     /// The last of those calls. The earlier ones have finished, because each holds the kernel's lock of the inode.
     pub last_call: Option<Resize>,
-    /// The notification that is storing a byte.
-    pub store: Option<Resize>,
-    /// The thread of the last call, if that call is a truncation that the kernel may not have applied yet.
-    pub truncator: Option<u32>,
+    /// The thread that is storing a byte.
+    pub store: Option<u32>,
 }
 
-/// A thread that may still raise the kernel's size to `end`.
+/// A call whose thread may not have handled its reply yet. The reply makes the kernel's size at least `end`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Resize {
+    pub kind: Call,
     pub thread: u32,
     pub end: u64,
+    pub at: Instant,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Call {
+    /// A write that bypasses the page cache. Some kernels wait for the written pages before they raise the size.
+    DirectWrite,
+    /// Any other write. If it extends the file, the kernel ignores all sizes until the write has ended.
+    Write,
+    Truncation,
 }
 
 /// The first step of raising the kernel's size. [`KernelView::allows`] says whether the second step may follow.
@@ -119,18 +132,20 @@ impl KernelView {
         self.epoch += 1;
     }
 
-    /// Returns the threads that must run before a measurement, because they could raise the kernel's size after it.
-    pub fn raisers(&self) -> Vec<Resize> {
-        let all = self.last_call.into_iter().chain(self.store);
-        all.filter(|resize| resize.end > self.size).collect()
+    pub fn awaits(&self, kind: Call) -> bool {
+        self.last_call.is_some_and(|call| call.kind == kind)
     }
 
-    /// Records the measured size of the kernel. `epoch` is the value from before the wait for the [`Self::raisers`].
+    /// Returns whether the last call must end before a measurement, because it could raise the kernel's size after it.
+    pub fn may_rise(&self) -> bool {
+        self.last_call.is_some_and(|call| call.end > self.size)
+    }
+
+    /// Records the measured size of the kernel. `epoch` is the value from before the wait for the last call.
     pub fn measured(&mut self, size: u64, epoch: u64) {
         if epoch == self.epoch {
             self.ceiling = size.max(self.size);
             self.last_call.take_if(|call| call.end > self.size);
-            self.store.take_if(|store| store.end > self.size);
         }
     }
 
@@ -140,9 +155,10 @@ impl KernelView {
         Growth { drops_from, epoch }
     }
 
-    /// Returns false if the growth must start over, because a short page may have been cached since it began.
+    /// Returns false if the growth must start over, because a short page may have been cached since it began. A
+    /// store caches such a page if its byte is the first of the page.
     pub fn allows(&self, growth: Growth) -> bool {
-        growth.epoch == Some(self.epoch)
+        growth.epoch == Some(self.epoch) && self.store.is_none()
     }
 
     /// Records that the kernel is about to raise its size to at least `end`.
@@ -151,22 +167,24 @@ impl KernelView {
         self.ceiling = self.ceiling.max(end);
     }
 
-    /// Records the reply to a call of `thread` that has written up to the offset `end`.
-    pub fn write(&mut self, end: u64, thread: u32) {
-        self.grow(end);
-        self.last_call = Some(Resize { thread, end });
-    }
-
-    /// Records the reply to a truncation that `thread` requested. The kernel never ignores that reply.
-    pub fn truncate(&mut self, size: u64, thread: u32) {
-        self.epoch += 1;
-        self.size = size;
-        self.write(size, thread);
-        // A store may raise the size again, and thread 0 cannot be observed. Both cases need a measurement.
-        if self.store.is_none() && thread != 0 {
-            self.ceiling = size;
-            self.truncator = Some(thread);
+    /// Records the reply to a call of `thread` that has written up to the offset `end`, or has truncated the file there.
+    pub fn reply(&mut self, kind: Call, end: u64, thread: u32) {
+        if kind == Call::Truncation {
+            self.epoch += 1;
+            self.size = end;
+            // The kernel never ignores this reply. But thread 0 cannot be observed, so it needs a measurement.
+            if thread != 0 {
+                self.ceiling = end;
+            }
         }
+        self.grow(end);
+        let at = Instant::now();
+        self.last_call = Some(Resize {
+            kind,
+            thread,
+            end,
+            at,
+        });
     }
 
     /// Begins a write of `range` that bypasses the page cache.
@@ -235,7 +253,7 @@ mod tests {
                             kernel_size = kernel_size.max(end);
                         } else if let Some((growth, end)) = writing.take() {
                             if view.allows(growth) {
-                                view.write(end, 1);
+                                view.reply(Call::DirectWrite, end, 1);
                                 replied = Some(end);
                             }
                         } else {
@@ -247,7 +265,7 @@ mod tests {
                     Step::Shrink if view.shrinking == 0 => view.begin_shrinking(),
                     Step::Shrink => {
                         view.lower(size);
-                        if replied.is_none() || view.raisers().is_empty() {
+                        if replied.is_none() || !view.may_rise() {
                             if succeeds {
                                 kernel_size = view.size;
                                 view.shrinking = 0;

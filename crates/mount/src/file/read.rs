@@ -18,6 +18,7 @@ use minfs_client::Reason;
 use minfs_client::files::{Opened, Patch, TransferError};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::pages::Call;
 use super::prefetch::Prefetched;
 use super::ranges::{Ranges, within};
 use super::show::Shrunk;
@@ -334,13 +335,7 @@ impl OpenFile {
     ///
     /// A direct read (`is_direct`) first checks for a newer version. A page cache read skips that check, because the
     /// kernel has already revalidated the attributes.
-    pub(crate) async fn read(
-        &self,
-        fs: &Arc<Fs>,
-        pid: u32,
-        wanted: Range<u64>,
-        is_direct: bool,
-    ) -> Result<Vec<Bytes>> {
+    pub(crate) async fn read(&self, fs: &Arc<Fs>, wanted: Range<u64>, is_direct: bool) -> Result<Vec<Bytes>> {
         self.check()?;
         let file = &self.file;
         fs.note_use(file.state().address.tree);
@@ -366,9 +361,11 @@ impl OpenFile {
                     Shrunk::Blocked => return Err(Errno::EINTR),
                 }
             }
-            file.wait_for_truncation(pid).await;
+            // A truncating thread sets the kernel's size before it blocks on a page.
+            let is_truncating = file.state().kernel.awaits(Call::Truncation);
+            let applied = if is_truncating { file.settle().await } else { None };
             let kernel = &mut file.state().kernel;
-            if end >= kernel.ceiling && kernel.truncator.is_none() {
+            if end >= kernel.ceiling && (!kernel.awaits(Call::Truncation) || kernel.last_call == applied) {
                 kernel.fill();
                 return Ok(chunks);
             }

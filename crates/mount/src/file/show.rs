@@ -8,16 +8,17 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use fuser::{FileAttr, INodeNo, Notifier};
+use fuser::{Errno, FileAttr, INodeNo, Notifier};
+use futures::future::{FutureExt, OptionFuture};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::File;
-use super::pages::{Growth, KernelView, Pages, Resize};
+use super::pages::{Call, Growth, KernelView, Pages, Resize};
 use crate::errno::Result;
 use crate::fs::Fs;
 use crate::probe::Probe;
-use crate::processes::{has_run, this_thread};
+use crate::processes::{UNSEEN, has_run, this_thread};
 
 /// The interval at which an open file is polled for changes while the kernel does not request its attributes. Polling
 /// is needed because `sendfile`, memory mappings and appends never request attributes.
@@ -120,18 +121,19 @@ impl File {
         let guard = Arc::new(Shrinking(self.clone()));
         let mut revalidation: Option<(u64, JoinHandle<()>)> = None;
         loop {
-            let (epoch, raisers) = {
+            let (epoch, store, may_rise) = {
                 let mut state = self.state();
                 let size = state.size();
                 state.kernel.lower(size);
-                (state.kernel.epoch, state.kernel.raisers())
+                (state.kernel.epoch, state.kernel.store, state.kernel.may_rise())
             };
-            for Resize { thread, end } in raisers {
-                self.wait_until(|kernel| kernel.resizing == 0).await;
-                // After the reply to a direct write, some kernels drop the written pages before they raise the size.
-                if has_run(thread).await && probe.size()? < end {
-                    return Some(Shrunk::Blocked);
-                }
+            OptionFuture::from(store.map(has_run)).await;
+            // The size does not prove that a direct write has raised it, because a store may have done so first.
+            if may_rise
+                && let Some(blocked) = self.settle().await
+                && (blocked.kind == Call::DirectWrite || probe.size()? < blocked.end)
+            {
+                return Some(Shrunk::Blocked);
             }
             {
                 let mut state = self.state();
@@ -177,7 +179,13 @@ impl File {
             let has_grown = seen.size > self.state().kernel.size;
             let mut last = None;
             if has_grown {
-                last = self.byte_at(fs, seen.size - 1, occasion).await;
+                match self.byte_at(fs, seen.size - 1, occasion).await {
+                    // The file has shrunk in the meantime.
+                    Ok(None) => continue,
+                    // After an error, the reply itself must raise the size, so that a read reports the error.
+                    byte => last = byte.ok().flatten(),
+                }
+                self.wait_for_truncation().await;
                 self.wait_until(|kernel| kernel.shrinking == 0).await;
             }
             let showing = self.showing.clone().lock_owned().await;
@@ -208,68 +216,83 @@ impl File {
                     continue;
                 }
             }
-            // Make the kernel ignore a reply that would lower its size. It would clear the rest of the last page at an
-            // unknown time, perhaps after the file has grown again.
-            if occasion != RefreshReason::Other && attr.size < self.state().kernel.ceiling {
+            if occasion != RefreshReason::Other && !self.has_size(attr.size).await {
                 fs.notices.drop_attributes(self.number);
             }
             return attr;
         }
     }
 
+    /// Returns whether it is certain that the kernel's size is `size`. Otherwise the reply must be voided.
+    async fn has_size(&self, size: u64) -> bool {
+        let last_call = self.state().kernel.last_call;
+        let has_risen = match last_call.filter(|call| call.kind == Call::DirectWrite) {
+            Some(call) if call.thread == 0 => call.at.elapsed() > UNSEEN,
+            Some(_) => timeout(UNSEEN, self.settle()).await == Ok(None),
+            None => true,
+        };
+        has_risen && size >= self.state().kernel.ceiling
+    }
+
     /// Raises the kernel's size to `end` by storing the file's `last` byte. Returns false if `growth` must start over.
     fn raise(&self, notifier: &Notifier, growth: Growth, end: u64, last: Option<u8>) -> io::Result<bool> {
         let mut state = self.state();
-        if !state.kernel.allows(growth) {
+        if !state.kernel.allows(growth) || state.kernel.awaits(Call::Truncation) {
             return Ok(false);
         }
         state.kernel.grow(end);
         let Some(byte) = last else {
             return Ok(true);
         };
-        let thread = this_thread();
-        state.kernel.store = Some(Resize { thread, end });
+        state.kernel.store = Some(this_thread());
         drop(state);
         let stored = notifier.store(INodeNo(self.number), end - 1, &[byte]);
-        self.state().kernel.store = None;
         // Invalidate the stored byte again. It only served to raise the size, and may already be stale.
-        notifier.inval_inode(INodeNo(self.number), end as i64 - 1, 1)?;
-        stored.map(|()| true)
+        let dropped = notifier.inval_inode(INodeNo(self.number), end as i64 - 1, 1);
+        self.state().kernel.store = None;
+        stored.and(dropped).map(|()| true)
     }
 
     pub(crate) fn resizing(self: &Arc<Self>) -> Resizing {
         let kernel = &mut self.state().kernel;
         kernel.resizing += 1;
         kernel.last_call = None;
-        kernel.truncator = None;
         Resizing(self.clone())
     }
 
-    /// Waits until the kernel has applied a local truncation. A request of the truncating thread proves that it has.
-    pub(super) async fn wait_for_truncation(&self, reader: u32) {
-        let (truncator, epoch) = {
-            let kernel = &self.state().kernel;
-            (kernel.truncator, kernel.epoch)
-        };
-        if let Some(thread) = truncator.filter(|thread| *thread != reader) {
-            self.wait_until(|kernel| kernel.resizing == 0 || kernel.truncator.is_none())
-                .await;
-            has_run(thread).await;
-        }
-        let kernel = &mut self.state().kernel;
-        kernel.truncator.take_if(|_| kernel.epoch == epoch);
+    /// Waits until the thread of the last call has handled its reply. Returns the call if the thread is blocked in the
+    /// kernel instead, where it may be waiting for a page that is being read.
+    pub(super) async fn settle(&self) -> Option<Resize> {
+        let call = self.state().kernel.last_call?;
+        self.wait_until(|kernel| kernel.resizing == 0 || kernel.last_call != Some(call))
+            .await;
+        let is_blocked = has_run(call.thread).await;
+        let last_call = &mut self.state().kernel.last_call;
+        last_call.take_if(|last| *last == call && !is_blocked);
+        last_call.filter(|last| *last == call)
     }
 
-    /// Reads one byte. Returns `None` on failure, in which case the kernel learns the new size from a later reply.
-    async fn byte_at(self: &Arc<Self>, fs: &Arc<Fs>, offset: u64, occasion: RefreshReason) -> Option<u8> {
-        let read = self.read(fs, offset..offset + 1, None);
-        let chunks = match occasion {
-            RefreshReason::Read | RefreshReason::Lock => read.await,
-            RefreshReason::Stat | RefreshReason::Entry | RefreshReason::Other => {
-                timeout(LAST_BYTE_WITHIN, read).await.ok()?
+    /// Waits until the kernel has cleared the pages behind a local truncation.
+    async fn wait_for_truncation(&self) {
+        let began = Instant::now();
+        while self.state().kernel.awaits(Call::Truncation) && self.settle().await.is_some() {
+            // By then, the thread is blocked in a later system call.
+            if began.elapsed() > SHRINK_WITHIN {
+                let last_call = &mut self.state().kernel.last_call;
+                last_call.take_if(|call| call.kind == Call::Truncation);
             }
+            sleep(POLL).await;
+        }
+    }
+
+    /// Reads one byte. Returns `None` if the file ends before it.
+    async fn byte_at(self: &Arc<Self>, fs: &Arc<Fs>, at: u64, occasion: RefreshReason) -> Result<Option<u8>> {
+        let limit = match occasion {
+            RefreshReason::Read | RefreshReason::Lock => Duration::MAX,
+            RefreshReason::Stat | RefreshReason::Entry | RefreshReason::Other => LAST_BYTE_WITHIN,
         };
-        chunks.ok()?.concat().pop()
+        let read = timeout(limit, self.read(fs, at..at + 1, None)).await;
+        Ok(read.unwrap_or(Err(Errno::ETIMEDOUT))?.concat().pop())
     }
 
     /// Returns the attributes for the reply to a truncation to `size`. The kernel always adopts the size in this reply.
@@ -278,11 +301,16 @@ impl File {
     /// truncation. So data that other clients have appended in the meantime is shown later.
     pub(crate) async fn show_truncated(&self, fs: &Fs, pid: u32, size: u64) -> Result<FileAttr> {
         self.refresh(fs, Duration::ZERO).await?;
-        let mut state = self.state();
-        let attr = state.attr(self.number);
-        let size = size.min(attr.size);
-        state.kernel.truncate(size, pid);
-        Ok(FileAttr { size, ..attr })
+        let (attr, store) = {
+            let mut state = self.state();
+            let mut attr = state.attr(self.number);
+            attr.size = attr.size.min(size);
+            state.kernel.reply(Call::Truncation, attr.size, pid);
+            (attr, state.kernel.store)
+        };
+        // A store that has begun must raise the size before the truncation lowers it.
+        OptionFuture::from(store.map(has_run)).await;
+        Ok(attr)
     }
 
     /// Returns the file's version and attributes if the kernel's cache is up to date. Returns `None` if the kernel must

@@ -19,7 +19,7 @@ use minfs_client::proto::blocks::MAX_INLINE_BYTES;
 use minfs_client::proto::v1::{Write, Written};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::pages::Growth;
+use super::pages::{Call, Growth};
 use super::pending::{Commit, Placement, Request, TooLarge, Turn, WriteSession, bytes_of, is_edit};
 use super::prefetch::SMALL;
 use super::{File, OpenFile, Resizing, State};
@@ -178,13 +178,14 @@ impl File {
         if growth.is_some_and(|growth| !kernel.allows(growth)) {
             return None;
         }
-        kernel.write(end, thread);
+        kernel.reply(growth.map_or(Call::Write, |_| Call::DirectWrite), end, thread);
         Some(resizing)
     }
 
     /// Begins the growth of a direct write again, once the kernel's size has been lowered.
     pub(crate) async fn restart_growth(&self, range: &Range<u64>) -> Growth {
-        self.wait_until(|kernel| kernel.shrinking == 0).await;
+        self.wait_until(|kernel| kernel.shrinking == 0 && kernel.store.is_none())
+            .await;
         self.state().kernel.write_directly(range)
     }
 

@@ -404,10 +404,10 @@ impl Filesystem for Requests {
     ) {
         // A read that fills the page cache carries no lock owner, so a read with an owner is direct.
         let is_direct = owner.is_some();
-        let work = |Call { fs, pid, .. }| async move {
+        let work = |Call { fs, .. }| async move {
             let open = fs.open_files.get(fh.0)?;
             let wanted = offset..offset + u64::from(size);
-            let chunks = open.read(&fs, pid, wanted, is_direct).await?;
+            let chunks = open.read(&fs, wanted, is_direct).await?;
             fs.metrics
                 .read
                 .inc_by(chunks.iter().map(|chunk| chunk.len() as u64).sum());

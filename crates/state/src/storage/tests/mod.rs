@@ -413,6 +413,13 @@ fn write_directly(
     txn.commit().unwrap();
 }
 
+fn set_next_numbers(storage: &Storage, inode: u64, block: u64) {
+    let mut counters = counters(storage);
+    counters.next_inode = inode;
+    counters.next_block = block;
+    write_directly(storage, |txn| txn.put_counters(counters));
+}
+
 /// The tables in which two states differ, with the number of different records.
 fn differences(before: &Dump, after: &Dump) -> BTreeMap<&'static str, usize> {
     let mut differences = BTreeMap::new();

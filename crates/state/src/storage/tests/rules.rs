@@ -241,7 +241,7 @@ fn a_refusal_changes_only_the_applied_index() {
         status: crate::domain::state::ServerStatus::Down,
     });
     use RefusalKind::{AlreadyExists, FailedPrecondition, InvalidArgument, NotFound};
-    for (op, kind, message) in [
+    let cases = vec![
         (mkdir("/"), AlreadyExists, "already exists: /"),
         (touch("/d/f"), AlreadyExists, "already exists: /d/f"),
         (touch("/x/y/z"), NotFound, "parent directory not found: /x"),
@@ -304,33 +304,15 @@ fn a_refusal_changes_only_the_applied_index() {
             "a DataServer needs an id and an address",
         ),
         (status, NotFound, "no DataServer has number 9"),
-    ] {
-        let before = dump(&storage);
-        let refusal = apply_op(&mut storage, op).unwrap_err();
-        assert_eq!((refusal.kind, refusal.message.as_str()), (kind, message));
-        assert_eq!(
-            differences(&before, &dump(&storage)),
-            [("meta", 1)].into(),
-            "{message}"
-        );
-    }
+    ];
+    assert_refused(&mut storage, cases);
 }
 
 #[test]
 fn commands_are_refused_when_numbers_are_exhausted() {
     let dir = tempfile::tempdir().unwrap();
     let mut storage = with_servers(dir.path());
-    let set = |storage: &Storage, next_inode, next_block| {
-        write_directly(storage, |txn| {
-            let counters = txn.counters()?;
-            txn.put_counters(Counters {
-                next_inode,
-                next_block,
-                ..counters
-            })
-        });
-    };
-    set(&storage, ID_LIMIT - 1, ID_LIMIT - 3);
+    set_next_numbers(&storage, ID_LIMIT - 1, ID_LIMIT - 3);
     let last = apply_op(&mut storage, touch("/last")).unwrap();
     assert_eq!(
         last,

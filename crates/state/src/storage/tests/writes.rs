@@ -80,20 +80,10 @@ fn a_staged_allocation_is_refused_for_an_invalid_path() {
         let why = format!("allocation of {size} bytes without a sound plan: /g");
         assert_refused(&mut storage, vec![(op, InvalidArgument, &why)]);
     }
-    let set = |storage: &Storage, next_inode, next_block| {
-        write_directly(storage, |txn| {
-            let counters = txn.counters()?;
-            txn.put_counters(Counters {
-                next_inode,
-                next_block,
-                ..counters
-            })
-        });
-    };
-    set(&storage, ID_LIMIT, 1);
+    set_next_numbers(&storage, ID_LIMIT, 1);
     let used_up = (stage("/f", 1, 4, &[1, 2]), "inode numbers are used up");
     assert_refused(&mut storage, vec![(used_up.0, FailedPrecondition, used_up.1)]);
-    set(&storage, ID_LIMIT - 1, ID_LIMIT - 3);
+    set_next_numbers(&storage, ID_LIMIT - 1, ID_LIMIT - 3);
     let used_up = (stage("/f", 12, 4, &[1, 2]), "block numbers are used up");
     assert_refused(&mut storage, vec![(used_up.0, FailedPrecondition, used_up.1)]);
     let last = apply_op(&mut storage, stage("/f", 8, 4, &[1, 2]));
