@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fuser::{Errno, FileAttr, INodeNo, Notifier};
-use futures::future::{FutureExt, OptionFuture};
+use futures::future::OptionFuture;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 

@@ -329,13 +329,10 @@ fn large_answers_count_as_several_requests() {
     assert_eq!(counters(&storage).next_request, 11);
     write_directly(&storage, |txn| {
         let next_request = MAX_REQUESTS - 11;
-        crate::domain::tables::Tables::put_counters(
-            txn,
-            Counters {
-                next_request,
-                ..txn.counters()?
-            },
-        )
+        txn.put_counters(Counters {
+            next_request,
+            ..txn.counters()?
+        })
     });
     let remembers_first = |storage: &Storage| storage.read(|view| view.request(&id("first"))).is_some();
     apply(&mut storage, &[with_id("second", 9000, large)]);

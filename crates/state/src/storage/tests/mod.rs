@@ -36,7 +36,7 @@ use crate::domain::command::{
 use crate::domain::state::{
     Checksums, Counters, Entry, Garbage, GarbageReason, Origin, Quota, Stamp, UsedRun,
 };
-use crate::domain::tables::ReadTables;
+use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::walk::{self as tree, LastLink};
 
 mod checksums;

@@ -6,7 +6,6 @@ use minfs_proto::ids::ID_LIMIT;
 use super::*;
 use crate::domain::command::RefusalKind;
 use crate::domain::state::{Entry, EntryKind, GarbageReason, OpenWrite, Piece, WriteState};
-use crate::domain::tables::Tables;
 
 // --- Staged allocations ---
 

@@ -381,18 +381,8 @@ fn both_kinds_of_numbers_jump_with_an_epoch_and_never_meet() {
         mount.file("/f").pieces().last().unwrap().first.0 - PATCHED_FROM
     };
     assert_eq!((hole_after(800, 4), hole_after(80, 8)), (100, 111));
-    let skip = PATCHED_FROM - 2 - counters(&mount.storage).next_block;
-    write_directly(&mount.storage, |tables| {
-        let counters = tables.counters()?;
-        let next_block = counters.next_block + skip;
-        crate::domain::tables::Tables::put_counters(
-            tables,
-            Counters {
-                next_block,
-                ..counters
-            },
-        )
-    });
+    let next_inode = counters(&mount.storage).next_inode;
+    set_next_numbers(&mount.storage, next_inode, PATCHED_FROM - 2);
     assert!(mount.apply(UpkeepOp::BeginEpoch { skip: 2 }.into()).is_err());
     assert!(mount.reserve("/f", 8).is_err() && mount.reserve("/f", 4).is_ok());
 }
