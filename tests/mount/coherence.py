@@ -17,6 +17,7 @@ import struct
 import threading
 import time
 import zlib
+from concurrent.futures import ThreadPoolExecutor
 from errno import EAGAIN
 from os import O_APPEND, O_CREAT, O_DSYNC, O_RDONLY, O_RDWR, O_TRUNC, O_WRONLY, SEEK_CUR, SEEK_END, SEEK_SET
 from pathlib import Path
@@ -240,29 +241,55 @@ def beside_truncations_each_byte_read_was_written(a, b):
     return read_beside([(path, O_WRONLY | O_APPEND, rewrite) for path in paths], paths)
 
 
+@contextlib.contextmanager
+def repeating(*calls):
+    """Repeats each call in a thread of its own."""
+
+    def repeat(call):
+        while not done.is_set():
+            call()
+
+    done = threading.Event()
+    with ThreadPoolExecutor(len(calls)) as threads:
+        results = threads.map(repeat, calls)
+        try:
+            yield
+        finally:
+            done.set()
+        list(results)
+
+
 @check
 def a_truncation_is_seen_at_once_beside_other_calls(a, b):
-    """The kernel ignores the size in a reply if another call on the file ends first."""
-
-    def disturb():
-        while not done.is_set():
-            os.pwrite(reader, b"x", 0)
-            os.fstat(reader)
-
-    def truncate():
-        try:
+    """The kernel ignores the attributes in a reply if another call on the file ends first."""
+    write_durably(a / "f", b"x" * 30_000)
+    with opened(a / "f") as writer, opened(b / "f") as reader:
+        (b / "f").unlink()
+        with repeating(lambda: (os.pwrite(reader, b"x", 0), os.fstat(reader))):
             for size in range(20_000, 0, -1000):
                 os.ftruncate(writer, size)
                 assert os.lseek(reader, 0, SEEK_END) == size
                 assert os.pread(reader, 64 * KIB, 0) == b"x" * size
-        finally:
-            done.set()
 
-    done = threading.Event()
-    write_durably(a / "f", b"x" * 30_000)
-    with opened(a / "f") as writer, opened(b / "f") as reader:
-        (b / "f").unlink()
-        together(disturb, truncate)
+
+@check
+def a_chmod_takes_effect_at_once_beside_writes(a, b):
+    write_durably(a / "f", b"")
+    for path, flags in [(a / "f", O_WRONLY), (a / "f", O_RDWR), (b / "f", O_WRONLY | O_APPEND | O_DSYNC)]:
+        with opened(path, flags) as file, repeating(*[functools.partial(os.write, file, b"x")] * 2):
+            for mode in [0o700, 0o600] * 10:
+                (b / "f").chmod(mode)
+                assert os.access(a / "f", os.X_OK) == (mode == 0o700), (path, flags)
+
+
+@check
+def beside_appends_the_kernel_has_the_size_that_fstat_reports(a, b):
+    """Otherwise a mapping of that size gets SIGBUS. Like a mapping, sendfile uses the kernel's size."""
+    write_durably(a / "f", b"x")
+    with opened(a / "f", O_WRONLY | O_APPEND) as writer, opened(a / "f", O_RDONLY) as reader, opened(local() / "copy") as copy:
+        with repeating(lambda: os.write(writer, b"x" * 100), lambda: os.pread(reader, 9999, os.fstat(reader).st_size - 1)):
+            for _ in range(100 * ROUNDS):
+                assert os.sendfile(copy, reader, os.fstat(reader).st_size - 1, 1) == 1
 
 
 @check
@@ -389,25 +416,16 @@ def appends_do_not_tear(a, b):
 
 @check
 def a_sync_of_the_mount_tears_no_append(a, b):
-    def append():
-        try:
-            # The kernel splits the appends of such a descriptor at a page boundary.
-            with opened(a / "f") as file:
-                fcntl.fcntl(file, fcntl.F_SETFL, O_APPEND)
-                for _ in range(1000):
-                    os.write(file, b"x" * 5000)
-        finally:
-            done.set()
-
     def look():
-        with opened(a, O_RDONLY) as directory:
-            while not done.is_set():
-                os.fsync(directory)
-                assert (b / "f").stat().st_size % 5000 == 0
+        os.fsync(directory)
+        assert (b / "f").stat().st_size % 5000 == 0
 
-    done = threading.Event()
     write_durably(a / "f", b"")
-    together(append, look, look, look)
+    with opened(a, O_RDONLY) as directory, opened(a / "f") as file, repeating(look, look, look):
+        # The kernel splits the appends of such a descriptor at a page boundary.
+        fcntl.fcntl(file, fcntl.F_SETFL, O_APPEND)
+        for _ in range(1000):
+            os.write(file, b"x" * 5000)
 
 
 @check

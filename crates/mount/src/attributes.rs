@@ -72,6 +72,13 @@ pub(crate) fn file_type(node: &Node) -> FileType {
     }
 }
 
+/// A file's permission bits, uid and gid.
+pub(crate) type Access = (u16, u32, u32);
+
+pub(crate) fn access_of(attr: &FileAttr) -> Access {
+    (attr.perm, attr.uid, attr.gid)
+}
+
 /// Converts `node` into the attributes that `stat` reports. `number` is the kernel's inode number.
 pub(crate) fn attr_of(number: u64, node: &Node) -> FileAttr {
     let mtime = local_time(Time {

@@ -102,13 +102,11 @@ impl Fs {
                 set => set?,
             }
         }
-        match truncated.as_ref().zip(size) {
-            Some((file, size)) => {
-                by.drop_setuid(self, file).await?;
-                file.show_truncated(self, pid, size).await
-            }
-            None => self.getattr(number, RefreshReason::Stat).await,
-        }
+        let Some(file) = truncated else {
+            return self.getattr(number, RefreshReason::Entry).await;
+        };
+        by.drop_setuid(self, &file).await?;
+        Ok(attr_of(number, &self.node(number).await?))
     }
 
     /// Returns an inode's current attributes. They are empty for the virtual `.past` directory and its links.

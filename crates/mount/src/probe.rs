@@ -1,5 +1,5 @@
-//! Reads and lowers the size that the kernel has cached for a file. FUSE has no notification for either, so the mount
-//! calls `statx` on its own file, as a program would. The module `file::pages` explains why this is needed.
+//! Reads and corrects the attributes that the kernel has cached for a file. FUSE has no notification for either, so the
+//! mount makes system calls on its own file. The module `file::pages` explains why this is needed.
 //!
 //! The file may have been renamed or deleted. So the mount opens it by a name in the root that only its own threads
 //! can look up.
@@ -13,9 +13,12 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use fuser::FileAttr;
-use rustix::fs::{AtFlags, Mode, OFlags, StatxFlags, open, statx};
+use rustix::fs::{
+    AtFlags, Mode, OFlags, Statx, StatxFlags, Timespec, Timestamps, UTIME_NOW, open, statx, utimensat,
+};
 use tokio::task::{JoinHandle, spawn_blocking};
 
+use crate::attributes::Access;
 use crate::file::File;
 use crate::fs::{Fs, locked};
 use crate::processes::this_thread;
@@ -53,7 +56,29 @@ impl Probe {
 
     /// Returns the kernel's cached size. This sends no request, and never blocks.
     pub(crate) fn size(&self) -> Option<u64> {
-        size_of(&self.descriptor, AtFlags::STATX_DONT_SYNC)
+        Some(stat(&self.descriptor, AtFlags::STATX_DONT_SYNC)?.stx_size)
+    }
+
+    pub(crate) fn access(&self) -> Option<Access> {
+        let cached = stat(&self.descriptor, AtFlags::STATX_DONT_SYNC)?;
+        Some((cached.stx_mode & 0o7777, cached.stx_uid, cached.stx_gid))
+    }
+
+    /// Makes the kernel send a `setattr`, which the mount does not carry out. That call takes the inode's lock between
+    /// two writes, and the kernel never ignores its reply. It fails if the mount's user may not write the file.
+    pub(crate) fn touch(&self) -> JoinHandle<()> {
+        let descriptor = self.descriptor.clone();
+        let now = Timespec {
+            tv_sec: 0,
+            tv_nsec: UTIME_NOW,
+        };
+        let times = Timestamps {
+            last_access: now,
+            last_modification: now,
+        };
+        call(self.fs.clone(), self.file.clone(), move || {
+            let _ = utimensat(descriptor, "", &times, AtFlags::EMPTY_PATH);
+        })
     }
 
     /// Makes the kernel request the attributes, and holds `guard` until it has processed the reply. After the kernel
@@ -61,15 +86,20 @@ impl Probe {
     pub(crate) fn revalidate(&self, guard: impl Send + 'static) -> JoinHandle<()> {
         let descriptor = self.descriptor.clone();
         call(self.fs.clone(), self.file.clone(), move || {
-            size_of(&descriptor, AtFlags::STATX_FORCE_SYNC);
+            stat(&descriptor, AtFlags::STATX_FORCE_SYNC);
             drop(guard);
         })
     }
 }
 
-fn size_of(descriptor: &OwnedFd, flags: AtFlags) -> Option<u64> {
-    let found = statx(descriptor, "", AtFlags::EMPTY_PATH | flags, StatxFlags::SIZE);
-    Some(found.ok()?.stx_size)
+fn stat(descriptor: &OwnedFd, flags: AtFlags) -> Option<Statx> {
+    statx(
+        descriptor,
+        "",
+        AtFlags::EMPTY_PATH | flags,
+        StatxFlags::BASIC_STATS,
+    )
+    .ok()
 }
 
 fn call<T: Send + 'static>(

@@ -55,7 +55,7 @@ use self::saves::Saves;
 pub(crate) use self::show::{RefreshReason, Resizing};
 use self::write::Done;
 pub(crate) use self::write::MAX_BUFFERED;
-use crate::attributes::{attr_of, local_time, now};
+use crate::attributes::{Access, access_of, attr_of, local_time, now};
 use crate::errno::Result;
 use crate::fs::{Fs, locked};
 use crate::inodes::{Address, InodeKind};
@@ -232,6 +232,15 @@ impl State {
         self.size() < self.kernel.ceiling
     }
 
+    fn access(&self) -> Access {
+        access_of(&attr_of(0, &self.node))
+    }
+
+    /// Returns whether the kernel may lack a change that no notification can bring, and that it ignores beside writes.
+    fn needs_probe(&self) -> bool {
+        self.has_shrunk() || self.kernel.access != Some(self.access())
+    }
+
     /// Returns the last known attributes, including the effect of buffered writes.
     fn attr(&self, number: u64) -> FileAttr {
         let mut attr = attr_of(number, &self.node);
@@ -357,10 +366,11 @@ impl Fs {
         let known = self
             .inodes()
             .get(number)
-            .map(|inode| (inode.what.clone(), inode.pages, inode.attr.size, inode.ceiling));
-        let Some((InodeKind::Real(address), pages, size, ceiling)) = known else {
+            .map(|inode| (inode.what.clone(), inode.pages, inode.attr, inode.ceiling));
+        let Some((InodeKind::Real(address), pages, attr, ceiling)) = known else {
             return Err(Errno::ESTALE);
         };
+        let cached = pages.map_or(Pages::None, |_| Pages::Current);
         let state = State {
             address,
             node: Node {
@@ -370,7 +380,7 @@ impl Fs {
             as_of: None,
             view: None,
             known: KnownRanges::default(),
-            kernel: KernelView::new(pages.map_or(Pages::None, |_| Pages::Current), size, ceiling),
+            kernel: KernelView::new(cached, attr.size, ceiling, access_of(&attr)),
             shown_at: Instant::now(),
             is_unnamed: false,
             pending: Pending::new(),

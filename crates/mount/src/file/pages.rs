@@ -29,11 +29,14 @@
 //! # Invariants
 //!
 //! - The kernel's size never exceeds `ceiling`, and no cached page comes from a version shorter than `ceiling`.
-//! - Only the replies to a truncation and to a probe change the kernel's size, and the size does not grow until the
-//!   kernel has finished with such a reply. Every other reply has the kernel's size, or is voided by a notification.
+//! - Only the replies to `setattr` and to a probe change the kernel's size, and the size does not grow until the kernel
+//!   has finished with such a reply. Every other reply has the kernel's size, or is voided by a notification.
+//! - No reply has a larger size than the kernel, because a program that maps that many bytes would get `SIGBUS`.
 
 use std::ops::Range;
 use std::time::Instant;
+
+use crate::attributes::Access;
 
 /// What the mount knows about the kernel's cached size and pages of one file.
 #[derive(Debug, Default)]
@@ -53,6 +56,8 @@ pub(super) struct KernelView {
     pub resizing: u32,
     /// The last of those calls. The earlier ones have finished, because each holds the kernel's lock of the inode.
     pub last_call: Option<Resize>,
+    /// What the kernel checks permissions against, if that is known.
+    pub access: Option<Access>,
     /// The thread that is storing a byte.
     pub store: Option<u32>,
 }
@@ -72,7 +77,8 @@ pub(super) enum Call {
     DirectWrite,
     /// Any other write. If it extends the file, the kernel ignores all sizes until the write has ended.
     Write,
-    Truncation,
+    /// A truncation, or any other `setattr`. The kernel never ignores the reply.
+    Setattr,
 }
 
 /// The first step of raising the kernel's size. [`KernelView::allows`] says whether the second step may follow.
@@ -94,11 +100,12 @@ pub(super) enum Pages {
 }
 
 impl KernelView {
-    pub fn new(pages: Pages, size: u64, ceiling: u64) -> Self {
+    pub fn new(pages: Pages, size: u64, ceiling: u64, access: Access) -> Self {
         Self {
             pages,
             size,
             ceiling,
+            access: Some(access),
             has_read: pages != Pages::None,
             ..Self::default()
         }
@@ -132,8 +139,8 @@ impl KernelView {
         self.epoch += 1;
     }
 
-    pub fn awaits(&self, kind: Call) -> bool {
-        self.last_call.is_some_and(|call| call.kind == kind)
+    pub fn awaits_setattr(&self) -> bool {
+        self.last_call.is_some_and(|call| call.kind == Call::Setattr)
     }
 
     /// Returns whether the last call must end before a measurement, because it could raise the kernel's size after it.
@@ -169,10 +176,10 @@ impl KernelView {
 
     /// Records the reply to a call of `thread` that has written up to the offset `end`, or has truncated the file there.
     pub fn reply(&mut self, kind: Call, end: u64, thread: u32) {
-        if kind == Call::Truncation {
+        if kind == Call::Setattr {
             self.epoch += 1;
             self.size = end;
-            // The kernel never ignores this reply. But thread 0 cannot be observed, so it needs a measurement.
+            // Thread 0 cannot be observed, so it needs a measurement.
             if thread != 0 {
                 self.ceiling = end;
             }
@@ -287,7 +294,7 @@ mod tests {
 
     #[test]
     fn only_an_unchanged_file_keeps_its_pages() {
-        let mut view = KernelView::new(Pages::Current, 5, 5);
+        let mut view = KernelView::new(Pages::Current, 5, 5, Access::default());
         assert!(view.show(5).drops_from.is_none() && view.has(5));
         assert_eq!(view.write_directly(&(7..8)).drops_from, Some(5));
         assert_eq!(view.write_directly(&(7..8)).drops_from, None);

@@ -18,7 +18,6 @@ use minfs_client::Reason;
 use minfs_client::files::{Opened, Patch, TransferError};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::pages::Call;
 use super::prefetch::Prefetched;
 use super::ranges::{Ranges, within};
 use super::show::Shrunk;
@@ -354,7 +353,7 @@ impl OpenFile {
             }
             // The kernel pads a short reply with zeros, which must lie beyond its size.
             if end < file.state().kernel.ceiling && file.state().has_shrunk() {
-                match file.shrink(fs).await {
+                match file.shrink(fs, false).await {
                     Shrunk::Confirmed(guard) => _shrinking = Some(guard),
                     Shrunk::Assumed => (),
                     // The error unlocks the pages. It reaches the program only if the kernel's retry fails, too.
@@ -362,10 +361,10 @@ impl OpenFile {
                 }
             }
             // A truncating thread sets the kernel's size before it blocks on a page.
-            let is_truncating = file.state().kernel.awaits(Call::Truncation);
+            let is_truncating = file.state().kernel.awaits_setattr();
             let applied = if is_truncating { file.settle().await } else { None };
             let kernel = &mut file.state().kernel;
-            if end >= kernel.ceiling && (!kernel.awaits(Call::Truncation) || kernel.last_call == applied) {
+            if end >= kernel.ceiling && (!kernel.awaits_setattr() || kernel.last_call == applied) {
                 kernel.fill();
                 return Ok(chunks);
             }

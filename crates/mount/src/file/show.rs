@@ -1,8 +1,8 @@
 //! Updates the kernel's cached size and pages of a file after other clients have written to it. This is called
 //! *showing* a version. The module `pages` explains the rules.
 //!
-//! Invariant: the size in every reply about an open file comes from [`File::show`], except in the reply to a
-//! truncation or a probe.
+//! Invariant: the size in every reply about an open file comes from [`File::show`], except in the reply to
+//! `setattr` or a probe.
 
 use std::io;
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::File;
 use super::pages::{Call, Growth, KernelView, Pages, Resize};
+use crate::attributes::access_of;
 use crate::errno::Result;
 use crate::fs::Fs;
 use crate::probe::Probe;
@@ -40,7 +41,7 @@ const POLL: Duration = Duration::from_millis(1);
 pub(crate) enum RefreshReason {
     /// The kernel requested the file's attributes.
     Stat,
-    /// The kernel looked up or created a name of the file. It may hold a directory's lock, which a probe would wait for.
+    /// The kernel looked up, created or changed the file. It may hold a lock that a probe would wait for.
     Entry,
     /// The kernel requested the attributes in preparation for a read or seek.
     Read,
@@ -93,30 +94,42 @@ impl File {
         };
         self.refresh(fs, if is_private { Duration::MAX } else { Duration::ZERO })
             .await?;
-        if occasion != RefreshReason::Entry && self.state().has_shrunk() {
-            let shrunk = self.shrink(fs).await;
-            if matches!(shrunk, Shrunk::Assumed) && occasion != RefreshReason::Lock {
+        while occasion != RefreshReason::Entry && self.state().needs_probe() {
+            match self.shrink(fs, true).await {
                 // A notification would make the kernel ignore this reply.
-                return Ok(self.attr_for_probe());
+                Shrunk::Assumed if occasion != RefreshReason::Lock => return Ok(self.attr_for_probe()),
+                Shrunk::Blocked if self.is_written() => (),
+                Shrunk::Confirmed(_) | Shrunk::Assumed | Shrunk::Blocked => break,
             }
         }
         Ok(self.show(fs, occasion).await)
     }
 
-    /// Lowers the kernel's size after another client has truncated the file.
-    pub(super) async fn shrink(self: &Arc<Self>, fs: &Arc<Fs>) -> Shrunk {
-        let shrunk = timeout(SHRINK_WITHIN, Box::pin(self.shrink_by_probe(fs))).await;
+    /// Returns whether the inode's lock belongs to calls that change the file, and so not to the program that asks.
+    fn is_written(&self) -> bool {
+        let kernel = &self.state().kernel;
+        kernel.resizing > 0 || kernel.last_call.is_some_and(|call| call.at.elapsed() < UNSEEN)
+    }
+
+    /// Makes the kernel adopt a smaller size, or another mode or owner. `may_lock` allows to wait for the inode's lock.
+    pub(super) async fn shrink(self: &Arc<Self>, fs: &Arc<Fs>, may_lock: bool) -> Shrunk {
+        let shrunk = timeout(SHRINK_WITHIN, Box::pin(self.shrink_by_probe(fs, may_lock))).await;
         shrunk.unwrap_or(Some(Shrunk::Blocked)).unwrap_or_else(|| {
             let mut state = self.state();
             let size = state.size();
             state.kernel.lower(size);
             state.kernel.ceiling = state.kernel.size;
+            state.kernel.access = Some(state.access());
             Shrunk::Assumed
         })
     }
 
-    async fn shrink_by_probe(self: &Arc<Self>, fs: &Arc<Fs>) -> Option<Shrunk> {
+    async fn shrink_by_probe(self: &Arc<Self>, fs: &Arc<Fs>, may_lock: bool) -> Option<Shrunk> {
         let probe = Probe::open(fs, self).await?;
+        if may_lock {
+            let mut touch = probe.touch();
+            while timeout(UNSEEN, &mut touch).await.is_err() && self.is_written() {}
+        }
         self.state().kernel.begin_shrinking();
         let guard = Arc::new(Shrinking(self.clone()));
         let mut revalidation: Option<(u64, JoinHandle<()>)> = None;
@@ -138,7 +151,10 @@ impl File {
             {
                 let mut state = self.state();
                 state.kernel.measured(probe.size()?, epoch);
-                if !state.has_shrunk() {
+                if probe.access()? == access_of(&fs.shown(state.attr(self.number))) {
+                    state.kernel.access = Some(state.access());
+                }
+                if !state.needs_probe() {
                     return Some(Shrunk::Confirmed(guard));
                 }
                 if state.kernel.epoch != epoch {
@@ -176,9 +192,10 @@ impl File {
     pub(crate) async fn show(self: &Arc<Self>, fs: &Arc<Fs>, occasion: RefreshReason) -> FileAttr {
         loop {
             let seen = self.state().attr(self.number);
-            let has_grown = seen.size > self.state().kernel.size;
+            let is_larger = seen.size > self.state().kernel.size;
+            let grows = is_larger || occasion != RefreshReason::Other && !self.has_risen(seen.size).await;
             let mut last = None;
-            if has_grown {
+            if grows {
                 match self.byte_at(fs, seen.size - 1, occasion).await {
                     // The file has shrunk in the meantime.
                     Ok(None) => continue,
@@ -189,19 +206,17 @@ impl File {
                 self.wait_until(|kernel| kernel.shrinking == 0).await;
             }
             let showing = self.showing.clone().lock_owned().await;
-            let (attr, grows, growth) = {
+            let growth = {
                 let mut state = self.state();
-                let present = state.attr(self.number);
-                let attr = if present.size <= state.kernel.size {
-                    present
-                } else if has_grown && (state.kernel.size..=present.size).contains(&seen.size) {
-                    // Report the size seen earlier, or a constantly growing file would keep this loop from ending.
-                    seen
-                } else {
+                let size = state.size();
+                if size < seen.size || !grows && state.kernel.size < seen.size {
                     continue;
-                };
+                }
                 state.shown_at = Instant::now();
-                (attr, attr.size > state.kernel.size, state.kernel.show(attr.size))
+                state.kernel.access.take_if(|access| *access != access_of(&seen));
+                // A later growth is left out, or a constantly growing file would keep this loop from ending.
+                let size = state.kernel.size.clamp(seen.size, size);
+                state.kernel.show(size)
             };
             if grows || growth.drops_from.is_some() {
                 let file = self.clone();
@@ -210,34 +225,34 @@ impl File {
                     if growth.drops_from.is_some() {
                         notifier.inval_inode(INodeNo(file.number), 0, 0)?;
                     }
-                    Ok(!grows || file.raise(notifier, growth, attr.size, last)?)
+                    Ok(!grows || file.raise(notifier, growth, seen.size, last)?)
                 });
                 if notice.await == Some(false) {
                     continue;
                 }
             }
-            if occasion != RefreshReason::Other && !self.has_size(attr.size).await {
+            // Make the kernel ignore a reply that would lower its size.
+            if occasion != RefreshReason::Other && seen.size < self.state().kernel.ceiling {
                 fs.notices.drop_attributes(self.number);
             }
-            return attr;
+            return seen;
         }
     }
 
-    /// Returns whether it is certain that the kernel's size is `size`. Otherwise the reply must be voided.
-    async fn has_size(&self, size: u64) -> bool {
+    /// Returns false if the last call has made the file `size` bytes long, and the kernel may not have adopted that.
+    async fn has_risen(&self, size: u64) -> bool {
         let last_call = self.state().kernel.last_call;
-        let has_risen = match last_call.filter(|call| call.kind == Call::DirectWrite) {
+        match last_call.filter(|call| call.end == size && size > 0) {
             Some(call) if call.thread == 0 => call.at.elapsed() > UNSEEN,
             Some(_) => timeout(UNSEEN, self.settle()).await == Ok(None),
             None => true,
-        };
-        has_risen && size >= self.state().kernel.ceiling
+        }
     }
 
     /// Raises the kernel's size to `end` by storing the file's `last` byte. Returns false if `growth` must start over.
     fn raise(&self, notifier: &Notifier, growth: Growth, end: u64, last: Option<u8>) -> io::Result<bool> {
         let mut state = self.state();
-        if !state.kernel.allows(growth) || state.kernel.awaits(Call::Truncation) {
+        if !state.kernel.allows(growth) || state.kernel.awaits_setattr() {
             return Ok(false);
         }
         state.kernel.grow(end);
@@ -275,11 +290,11 @@ impl File {
     /// Waits until the kernel has cleared the pages behind a local truncation.
     async fn wait_for_truncation(&self) {
         let began = Instant::now();
-        while self.state().kernel.awaits(Call::Truncation) && self.settle().await.is_some() {
+        while self.state().kernel.awaits_setattr() && self.settle().await.is_some() {
             // By then, the thread is blocked in a later system call.
             if began.elapsed() > SHRINK_WITHIN {
                 let last_call = &mut self.state().kernel.last_call;
-                last_call.take_if(|call| call.kind == Call::Truncation);
+                last_call.take_if(|call| call.kind == Call::Setattr);
             }
             sleep(POLL).await;
         }
@@ -295,22 +310,22 @@ impl File {
         Ok(read.unwrap_or(Err(Errno::ETIMEDOUT))?.concat().pop())
     }
 
-    /// Returns the attributes for the reply to a truncation to `size`. The kernel always adopts the size in this reply.
+    /// Returns the attributes for the reply to a `setattr`, which may truncate the file to `size`.
     ///
     /// No notification may be sent here: it would wait for dirty pages, which the kernel holds back during a
     /// truncation. So data that other clients have appended in the meantime is shown later.
-    pub(crate) async fn show_truncated(&self, fs: &Fs, pid: u32, size: u64) -> Result<FileAttr> {
-        self.refresh(fs, Duration::ZERO).await?;
+    pub(crate) async fn show_set(&self, pid: u32, size: Option<u64>) -> FileAttr {
         let (attr, store) = {
             let mut state = self.state();
             let mut attr = state.attr(self.number);
-            attr.size = attr.size.min(size);
-            state.kernel.reply(Call::Truncation, attr.size, pid);
+            attr.size = attr.size.min(size.unwrap_or(state.kernel.size));
+            state.kernel.access = Some(access_of(&attr));
+            state.kernel.reply(Call::Setattr, attr.size, pid);
             (attr, state.kernel.store)
         };
         // A store that has begun must raise the size before the truncation lowers it.
         OptionFuture::from(store.map(has_run)).await;
-        Ok(attr)
+        attr
     }
 
     /// Returns the file's version and attributes if the kernel's cache is up to date. Returns `None` if the kernel must

@@ -246,8 +246,14 @@ impl Filesystem for Requests {
                 }
             }
             let truncated = size.map(|_| call.fs.file(ino.0)).transpose()?;
-            let resizing = truncated.map(|file| file.resizing());
-            Ok((call.fs.setattr(by, ino.0, changes).await?, resizing))
+            let Some(file) = truncated.or_else(|| call.fs.open_file(ino.0)) else {
+                return Ok((call.fs.setattr(by, ino.0, changes).await?, None));
+            };
+            let resizing = file.resizing();
+            if call.fs.probed_by(call.pid).is_none() {
+                call.fs.setattr(by, ino.0, changes).await?;
+            }
+            Ok((file.show_set(call.pid, size).await, Some(resizing)))
         };
         let answer = self.attributes(req, ino);
         self.serve(("setattr", req), reply, work, |reply, (attr, _resizing)| {

@@ -98,6 +98,7 @@ impl Requests {
         }
         let data = buffered.map_or_else(|| write.data.to_vec(), |_| Vec::new());
         let work = |Call { fs, pid, .. }| async move {
+            let _waiting = (!is_writeback).then(|| open.file.resizing());
             let mut growth = match buffered {
                 Some(buffered) => buffered?,
                 None => {
