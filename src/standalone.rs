@@ -136,8 +136,8 @@ async fn supervise(arguments: ServerArguments) -> Result<()> {
 }
 
 /// Reads the settings of a data directory, and starts logging. If the directory is one of several disks, `own` is its
-/// MetaServer's name and addresses. `restores` says whether the server was started with `--restore`.
-fn open(dir: &Directory, own: Option<Peer>, restores: bool) -> Result<NodeSettings> {
+/// MetaServer's name and addresses.
+fn open(dir: &Directory, own: Option<Peer>) -> Result<NodeSettings> {
     let reserve = Reserve::of(&dir.path);
     reserve.make_room()?;
     let is_single = own.is_none();
@@ -167,9 +167,6 @@ fn open(dir: &Directory, own: Option<Peer>, restores: bool) -> Result<NodeSettin
     let min_free = &mut settings.config.database.min_free_space;
     if *min_free == Database::default().min_free_space {
         *min_free = reserve.min_free_space(*min_free)?;
-    }
-    if restores {
-        settings.config.history.min_free = settings.config.history.min_free.min(restore::MIN_FREE);
     }
     Ok(settings)
 }
@@ -232,7 +229,7 @@ async fn serve_single(
     let environment = Credentials::from_environment()?;
     dir.check_parts(environment.is_none())?;
     dir.adopt_secret(secret)?;
-    let settings = open(&dir, None, restore.is_some())?;
+    let settings = open(&dir, None)?;
     let credentials = Credentials::of(environment, &dir.path)?;
     let address = &settings.peer.grpc_addr;
     let _reserved = ports::reserve_for_servers(address)?;

@@ -29,7 +29,7 @@ use crate::actors::sealer::{SealerNeighbours, seal};
 use crate::actors::surveyor::{SurveyorActor, SurveyorNeighbours};
 use crate::actors::unix_ms;
 use crate::backups::{BackupStatus, Schedule, make_backups};
-use crate::config::Config;
+use crate::config::{Config, History};
 use crate::connections::{self, Threads};
 use crate::delivery::deliver;
 use crate::domain::blocks::placement::Replicas;
@@ -266,6 +266,12 @@ fn start_scheduler(
         balances: config.scheduler.balance_rate > 0,
         keep_past: config.history.keep,
         min_free: config.history.min_free,
+        // A backup has no settings, and the lost site may have had a lower value or larger disks.
+        min_free_after_restore: if config.history.min_free == History::default().min_free {
+            0.01
+        } else {
+            config.history.min_free
+        },
     };
     let neighbours = SchedulerNeighbours {
         propose: raft_node.clone().recipient(),

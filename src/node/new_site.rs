@@ -108,7 +108,9 @@ pub(super) fn renew_history(storage: &mut Storage) -> Result<(), StorageError> {
     edit(storage, |txn| {
         let counters = txn.counters()?;
         // With this horizon, the new mark replaces all others.
-        txn.put_mark(counters.served_ms, counters.last_stamp, Stamp::PRESENT)
+        txn.put_mark(counters.served_ms.max(1), counters.last_stamp, Stamp::PRESENT)?;
+        // `has_restored_history` looks for this mark.
+        txn.put_mark(0, Stamp::default(), Stamp::default())
     })
 }
 
@@ -150,7 +152,7 @@ pub(super) fn carry_keys_over(storage: &mut Storage, former: Vec<u8>, security: 
 mod tests {
     use super::*;
     use crate::domain::command::UpkeepOp;
-    use crate::domain::history::expiry::horizon_for;
+    use crate::domain::history::expiry::{has_restored_history, horizon_for};
     use crate::storage::testing::{command_at, log_record, mkdir, storage_options};
 
     #[test]
@@ -165,6 +167,13 @@ mod tests {
         assert!(expires_at(3000));
         renew_history(&mut storage).unwrap();
         assert_eq!([3000, 3499, 3500].map(expires_at), [false, false, true]);
+        let (limit, horizon) = (1, Stamp::PRESENT);
+        let steps = [served(), UpkeepOp::Reclaim { limit, horizon }.into(), served()];
+        for (index, op) in (2..).zip(steps) {
+            assert!(reader.read(|view| has_restored_history(view)).unwrap());
+            storage.apply(&[log_record(index, &[command_at(1, op)])]).unwrap();
+        }
+        assert!(!reader.read(|view| has_restored_history(view)).unwrap());
     }
 
     #[test]

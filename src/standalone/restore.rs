@@ -30,10 +30,6 @@ const NAMED: usize = 20;
 /// Progress is printed only for a restore of at least this many bytes.
 const LONG: u64 = 1 << 30;
 
-/// The highest `history.min_free` until the next start. A backup has no settings, and on a nearly full disk the default
-/// would expire the restored history before the operator can lower it again.
-pub(super) const MIN_FREE: f64 = 0.01;
-
 /// A restore that has begun.
 pub(super) struct Restore {
     place: BackupLocation,

@@ -107,12 +107,17 @@ class Restores(unittest.TestCase):
         site.kill()
         site.data, site.more = disk / "data", ["--restore", place]
         site.start()
-        self.assertIn(b"deleted", site.minfs("log", "/gone"))
-        self.assertNotIn(b"history expires early", site.minfs("cluster"))
         site.kill()
         site.more = []
         site.start()
-        servers.until("the default holds again", lambda: b"nor the history" in site.attempt("log", "/gone").stderr)
+        self.assertIn(b"history may expire early", site.minfs("cluster"))
+        site.minfs("fsck", "--deep")
+        self.assertIn(b"deleted", site.minfs("log", "/gone"))
+        site.kill()
+        with open(site.data / "config.yaml", "a") as settings:
+            settings.write("history: { min_free: 0.2 }\n")
+        site.start()
+        servers.until("the operator's value holds", lambda: b"nor the history" in site.attempt("log", "/gone").stderr)
 
     def test_the_acl_of_a_bucket_survives_a_rename_and_a_restore_but_no_copy(self):
         site = self.start("--bucket", "first")

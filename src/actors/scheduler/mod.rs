@@ -102,6 +102,8 @@ pub struct SchedulerSettings {
     pub keep_past: Duration,
     /// `history.min_free`: if less than this share of the DataServers' space is free, the oldest history expires early.
     pub min_free: f64,
+    /// Replaces `min_free` until the history that a restore has brought has expired.
+    pub min_free_after_restore: f64,
 }
 
 /// The recipients of the scheduler's messages.

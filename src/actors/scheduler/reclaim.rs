@@ -19,7 +19,7 @@ use minfs_client::tree::is_abandoned;
 use minfs_state::domain::apply::root_without_time;
 use minfs_state::domain::command::{Applied, ClientOp, Outcome, UpkeepOp};
 use minfs_state::domain::formats::WITH_EARLY_EXPIRY;
-use minfs_state::domain::history::expiry::{horizon_for, horizon_for_share, is_due};
+use minfs_state::domain::history::expiry::{has_restored_history, horizon_for, horizon_for_share, is_due};
 use minfs_state::domain::history::past_shares::Shortage;
 use minfs_state::domain::state::{Snapshot, Stamp};
 use minfs_state::domain::tables::ReadTables;
@@ -284,9 +284,13 @@ impl SchedulerActor {
             self.reclaiming.space_follows = self.reclaiming.is_running();
             return;
         }
+        let min_free = match self.state.read(|view| has_restored_history(view)) {
+            Ok(false) => self.settings.min_free,
+            Ok(true) | Err(_) => self.settings.min_free_after_restore,
+        };
         self.reclaiming.share_for_space = self.reclaiming.free_space.share_to_expire(
             reports,
-            self.settings.min_free,
+            min_free,
             self.settings.permanent_down_threshold,
             Instant::now(),
         );

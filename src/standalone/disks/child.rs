@@ -73,8 +73,6 @@ pub(super) struct DiskAssignment {
     /// already holds a MetaServer's data, or is the first disk of a new server.
     pub preparation: Option<Preparation>,
     pub tuning: Tuning,
-    /// Whether the server was started with `--restore`.
-    pub restores: bool,
 }
 
 /// What a child does with its MetaServer's data before it starts that MetaServer.
@@ -260,7 +258,7 @@ async fn prepare(dir: &Directory, order: &DiskAssignment, disk: &Disk) -> Result
         set_meta_aside(&dir.path)?;
     }
     label.store(dir, &order.files)?;
-    let mut settings = open(dir, Some(disk.peer()), order.restores)?;
+    let mut settings = open(dir, Some(disk.peer()))?;
     let config = &mut settings.config;
     config.raft.peers = label.set.disks.iter().map(Disk::peer).collect();
     config.cluster.default_replication = order.replication;

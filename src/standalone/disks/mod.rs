@@ -82,7 +82,6 @@ struct State {
     slots: Vec<Slot>,
     encryption: minfs_daemon::at_rest::Arguments,
     tuning: Tuning,
-    restores: bool,
     /// The record of which of two disks is up to date, or `None` if there is no such record.
     witness: Option<Witness>,
     /// Whether the witness file, which records which of two disks is up to date, is unwritable. In that case neither
@@ -220,7 +219,6 @@ impl State {
             meta_servers: self.addresses(),
             preparation,
             tuning: self.tuning,
-            restores: self.restores,
         })
     }
 

@@ -178,7 +178,6 @@ pub(super) async fn open(
         needs_both_disks: false,
         may_be_outdated: arguments.alone,
         tuning: arguments.tuning,
-        restores: arguments.restore.is_some(),
         problems,
         set: label.set,
         files,

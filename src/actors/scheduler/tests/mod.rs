@@ -49,6 +49,7 @@ fn settings() -> SchedulerSettings {
         balances: true,
         keep_past: Duration::ZERO,
         min_free: 0.15,
+        min_free_after_restore: 0.01,
     }
 }
 

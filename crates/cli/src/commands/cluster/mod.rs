@@ -118,7 +118,7 @@ impl Cluster {
             && let Ok(Ok(space)) = tokio::time::timeout(Duration::from_secs(2), client.erasure_coding()).await
             && space.free_bytes < space.reserved_bytes
         {
-            out.line("The disks are nearly full, so the history expires early, and undo may fail. Free some space, or lower `history.min_free`.");
+            out.line("The disks are nearly full, so the history may expire early, and undo may fail. Free some space, or lower `history.min_free`.");
         }
         if let Some(error) = error {
             out.remark(printable(&error.to_string()));

@@ -47,6 +47,15 @@ pub fn horizon_for<T: ReadTables>(tables: &T, served_ms: u64, keep_ms: u64) -> R
     Ok(tables.mark_before(before)?.unwrap_or_default())
 }
 
+/// Returns whether the history that a restore has brought may still be there. The restore leaves a mark for the time 0,
+/// which is removed once the horizon has passed the restore.
+///
+/// # Errors
+/// Fails if the tables cannot be read.
+pub fn has_restored_history<T: ReadTables>(tables: &T) -> Result<bool, T::Error> {
+    Ok(tables.mark_before(0)? == Some(Stamp::default()))
+}
+
 /// Returns the fraction of the history that should expire early, with the goal of keeping the fraction `min_free` of
 /// the DataServers' `capacity` free. The result ranges from 0, when enough space is free, to 1, when no space is free.
 pub fn share_for_space(free: u64, capacity: u64, min_free: f64) -> f64 {
