@@ -62,10 +62,7 @@ fn setting(name: &str, otherwise: u64) -> u64 {
 #[tokio::test]
 async fn a_failed_flush_leaves_no_hole_in_the_log() {
     let _turn = turn();
-    let mut cluster = Cluster::new(Setup {
-        nodes: 1,
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::new(Setup::with_nodes(1));
     let mut preload = Preload::install(&mut cluster);
     let create = async |cluster: &Cluster, path: &str| {
         let (path, r#type) = (path.to_owned(), FileType::Directory.into());

@@ -12,12 +12,12 @@ use minfs::domain::tables::ReadTables;
 use minfs::storage::{LogRecord, Storage};
 use minfs_proto::dfs::{FileType, GetNodeInfoRequest};
 use minfs_proto::ids::InodeId;
-use minfs_proto::v1;
 use minfs_state::storage::testing::{command_at, log_record, storage_options, touch};
 use tonic::{Code, Status};
 
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn, turn};
 use crate::support::load::{Load, list};
+use crate::support::minfs::extended;
 use crate::support::process::Running;
 use crate::support::requests;
 use crate::support::small_disk::SmallDisk;
@@ -246,10 +246,7 @@ async fn a_node_whose_log_write_fails_on_a_full_disk_stops_and_recovers() {
     disks[full].fill(0);
     // The log has space in reserve. The entries of the load are too small to use it up on a slow machine.
     let client = cluster.client(leader).await;
-    let large = v1::AttributeChange {
-        set_extended: [("user.large".to_owned(), vec![1; 60 << 10])].into(),
-        ..Default::default()
-    };
+    let large = extended("user.large", vec![1; 60 << 10]);
     let ended = until("its log cannot be written", EVENTUALLY, async || {
         client.set_attributes("/load", large.clone()).await.unwrap();
         cluster.ended(full)

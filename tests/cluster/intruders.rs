@@ -21,6 +21,8 @@ use tonic::Code;
 use tonic::codegen::http::Request;
 
 use crate::standalone_accounts::open_to_others;
+use crate::support::blocks::delete_request;
+use crate::support::blocks::read_request;
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::wait::until;
@@ -185,22 +187,8 @@ pub fn all_calls() -> Vec<String> {
 pub fn without_ticket(call: &str, id: u64) -> (Vec<u8>, &'static str) {
     let block_id = id;
     match call {
-        "ReadBlock" => (
-            dfs::ReadBlockRequest {
-                block_id,
-                ..Default::default()
-            }
-            .encode_to_vec(),
-            "ReadBlock",
-        ),
-        "DeleteBlock" => (
-            dfs::DeleteBlockRequest {
-                block_id,
-                ..Default::default()
-            }
-            .encode_to_vec(),
-            "DeleteBlock",
-        ),
+        "ReadBlock" => (read_request(block_id).encode_to_vec(), "ReadBlock"),
+        "DeleteBlock" => (delete_request(block_id).encode_to_vec(), "DeleteBlock"),
         "CopyBlock" => (
             dfs::CopyBlockRequest {
                 block_id,

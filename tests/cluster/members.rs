@@ -261,11 +261,7 @@ async fn all_nodes_move_at_the_same_time() {
 #[tokio::test]
 async fn an_added_node_that_lost_its_disk_forms_no_cluster() {
     let _turn = shared_turn();
-    let mut cluster = Cluster::formed(Setup {
-        nodes: 2,
-        ..Setup::default()
-    })
-    .await;
+    let mut cluster = Cluster::formed(Setup::with_nodes(2)).await;
     let new = cluster.start_new().await;
     succeeds(&cluster, &["add", &cluster.node(new).grpc_addr]).await;
     let ours = cluster.answers(new).await.cluster_id;
@@ -311,11 +307,7 @@ async fn an_added_node_that_lost_its_disk_forms_no_cluster() {
 #[tokio::test]
 async fn a_replacement_ends_when_the_asked_leader_leaves() {
     let _turn = shared_turn();
-    let mut cluster = Cluster::formed(Setup {
-        nodes: 1,
-        ..Setup::default()
-    })
-    .await;
+    let mut cluster = Cluster::formed(Setup::with_nodes(1)).await;
     let (name, asked) = (cluster.node(0).name.clone(), cluster.node(0).grpc_addr.clone());
     refused(&cluster, &["replace", &name, &asked], 5, "its own place").await;
     let new = cluster.start_new().await;

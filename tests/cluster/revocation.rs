@@ -6,7 +6,7 @@ use std::time::Duration;
 use minfs_proto::admin::Right;
 use minfs_proto::dfs::data_server_service_client::DataServerServiceClient;
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
-use minfs_proto::dfs::{FileType, GetNodeInfoRequest, ReadBlockRequest};
+use minfs_proto::dfs::{FileType, GetNodeInfoRequest};
 use minfs_proto::direct_reads::{PREFACE, REFUSED, request};
 use minfs_proto::raft::IdentifyRequest;
 use minfs_proto::raft::peer_service_client::PeerServiceClient;
@@ -16,6 +16,7 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use super::security::code;
+use crate::support::blocks::read_request;
 use crate::support::blocks::{DataServers, impatient};
 use crate::support::cluster::{Cluster, EVENTUALLY, connect_with, shared_turn};
 use crate::support::wait::until;
@@ -75,10 +76,7 @@ fn connect(tls: &Tls, addresses: &[String; 3]) -> [Channel; 3] {
 /// What each port says.
 async fn answers([clients, raft, data]: &[Channel; 3]) -> [Code; 3] {
     let directory = GetNodeInfoRequest { path: "/".to_owned() };
-    let without_ticket = ReadBlockRequest {
-        block_id: 1,
-        ..ReadBlockRequest::default()
-    };
+    let without_ticket = read_request(1);
     let mut clients = MetaServerServiceClient::new(clients.clone());
     let mut raft = PeerServiceClient::new(raft.clone());
     let mut data = DataServerServiceClient::new(data.clone());

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
+use minfs_client::Operation;
 use minfs_client::files::{Files, TransferOptions};
-use minfs_client::{AttributeChange, Operation};
 use minfs_proto::admin::Right;
-use minfs_proto::dfs::DeleteBlockRequest;
 use minfs_proto::dfs::data_server_service_client::DataServerServiceClient;
 use minfs_proto::object_keys::VERSIONING;
 use minfs_proto::v1::{BucketLock, ConfigureBucket, RetentionMode};
@@ -13,8 +12,10 @@ use minfs_security::Role;
 use tonic::Code;
 
 use crate::s3::{cluster_of, python};
+use crate::support::blocks::delete_request;
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, Setup, shared_turn};
+use crate::support::minfs::extended;
 use crate::support::minfs::{done, got, put};
 use crate::support::process::run_ok;
 use crate::support::s3_gateway::Gateway;
@@ -85,10 +86,7 @@ async fn the_data_servers_of_an_open_cluster_keep_the_blocks_of_a_locked_version
     let (cluster, _data_servers) = cluster_of(1).await;
     let (servers, client) = (cluster.servers(), cluster.any_client().await);
     done(&servers, &["mkdir", "/b"]);
-    let versioning = AttributeChange {
-        set_extended: [(VERSIONING.to_owned(), "Enabled".into())].into(),
-        ..AttributeChange::default()
-    };
+    let versioning = extended(VERSIONING, "Enabled".into());
     client.set_attributes("/b", versioning).await.unwrap();
     let configure = Operation::ConfigureBucket(ConfigureBucket {
         bucket: Some("/b".into()),
@@ -121,10 +119,7 @@ async fn the_data_servers_of_an_open_cluster_keep_the_blocks_of_a_locked_version
         let mut server = DataServerServiceClient::connect(format!("http://{address}"))
             .await
             .unwrap();
-        let request = DeleteBlockRequest {
-            block_id: block.id,
-            ..DeleteBlockRequest::default()
-        };
+        let request = delete_request(block.id);
         assert_eq!(
             server.delete_block(request).await.unwrap_err().code(),
             Code::PermissionDenied

@@ -1,10 +1,11 @@
 //! The S3 gateway and a user who sends too much, or has stored what no gateway would.
 
-use minfs_client::{AttributeChange, Client, Error};
+use minfs_client::{Client, Error};
 use serde_json::{Value, json};
 
 use crate::s3::{cluster_of, python};
 use crate::support::cluster::{EVENTUALLY, shared_turn};
+use crate::support::minfs::extended;
 use crate::support::minfs::{done, put};
 use crate::support::process::run_ok;
 use crate::support::s3_gateway::Gateway;
@@ -13,10 +14,7 @@ use crate::support::wait::until;
 const MARKUP: &str = "\"</ETag><injected/><Key>injected</Key>\r\ninjected: \u{1}";
 
 async fn store(client: &Client, path: &str, name: &str, value: Value) {
-    let change = AttributeChange {
-        set_extended: [(name.to_owned(), value.to_string().into_bytes())].into(),
-        ..AttributeChange::default()
-    };
+    let change = extended(name, value.to_string().into_bytes());
     client.set_attributes(path, change).await.unwrap();
 }
 
@@ -70,10 +68,7 @@ async fn no_request_and_no_stored_value_harms_the_gateway() {
     for path in others {
         put(&servers, local.path(), path);
     }
-    let versioning = AttributeChange {
-        set_extended: [("s3.versioning".to_owned(), b"Suspended".to_vec())].into(),
-        ..AttributeChange::default()
-    };
+    let versioning = extended("s3.versioning", b"Suspended".to_vec());
     client.set_attributes("/forged", versioning).await.unwrap();
     for (number, value) in forged_objects().into_iter().enumerate() {
         let path = format!("/forged/file-{number}");

@@ -21,6 +21,8 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 
+use crate::support::blocks::delete_request;
+use crate::support::blocks::read_request;
 use crate::support::blocks::{DataServers, content, impatient};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, connect_with, shared_turn};
 use crate::support::requests;
@@ -326,10 +328,7 @@ async fn old_clients_have_their_own_port(cluster: &Cluster, bytes: &[u8]) {
     let secret = located(&mut meta, "/secret", 0).await.block_locations.remove(0);
     let endpoint = minfs_proto::channel::endpoint(&secret.locations[0]).unwrap();
     let mut data = DataServerServiceClient::new(endpoint.connect_lazy());
-    let read = ReadBlockRequest {
-        block_id: secret.block_id,
-        ..ReadBlockRequest::default()
-    };
+    let read = read_request(secret.block_id);
     let mut chunks = data.read_block(read).await.unwrap().into_inner();
     let mut got = Vec::new();
     while let Some(chunk) = chunks.message().await.unwrap() {
@@ -350,10 +349,7 @@ async fn old_clients_have_their_own_port(cluster: &Cluster, bytes: &[u8]) {
     let finalize = requests::finalize(path, allocated.inode, 4, "");
     meta.finalize_write(finalize).await.unwrap();
 
-    let delete = DeleteBlockRequest {
-        block_id: secret.block_id,
-        ..DeleteBlockRequest::default()
-    };
+    let delete = delete_request(secret.block_id);
     assert_eq!(code(data.delete_block(delete).await), Code::PermissionDenied);
     let beat = HeartbeatRequest {
         data_server_id: "ds-0".to_owned(),

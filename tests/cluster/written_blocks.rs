@@ -2,9 +2,10 @@
 
 use md5::{Digest, Md5};
 use minfs_dataserver::testing::{metadata, peer, write};
-use minfs_proto::dfs::{BlockLocations, DeleteBlockRequest};
+use minfs_proto::dfs::BlockLocations;
 use tonic::Code;
 
+use crate::support::blocks::delete_request;
 use crate::support::blocks::{DataServers, content, read_block};
 use crate::support::cluster::{Cluster, Setup, shared_turn};
 use crate::support::data_servers::Fleet;
@@ -76,10 +77,7 @@ async fn an_overwrite_in_place_is_refused_and_all_other_writes_work() {
             block_id, locations, ..
         } = in_place.block.clone();
         assert_eq!(in_place.send(&new).await, Err(Code::PermissionDenied));
-        let lose = DeleteBlockRequest {
-            block_id,
-            ..Default::default()
-        };
+        let lose = delete_request(block_id);
         peer(&locations[0]).delete_block(lose).await.unwrap();
         assert_eq!(in_place.send(&new).await, Err(Code::PermissionDenied));
         assert_eq!(in_place.finalize(&new).await, Err(Code::FailedPrecondition));

@@ -9,7 +9,6 @@ use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 
 use minfs_dataserver::testing::{MetaServer, Peer, declared, peer, read, some_bytes, write};
-use minfs_proto::dfs::DeleteBlockRequest;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tonic::Code;
@@ -19,6 +18,7 @@ use super::machine::{self, Machine};
 use super::setting;
 use super::support::cluster::EVENTUALLY;
 use super::support::wait::until;
+use crate::support::blocks::delete_request;
 use crate::support::process::{Running, program};
 
 /// Each client has blocks of its own.
@@ -215,10 +215,7 @@ async fn change(peer: Peer, client: u64, possible: Possible, seed: u64) {
                 answer.is_ok_and(|answer| answer.success)
             }
             None => {
-                let request = DeleteBlockRequest {
-                    block_id: block,
-                    ..DeleteBlockRequest::default()
-                };
+                let request = delete_request(block);
                 peer.clone().delete_block(request).await.is_ok()
             }
         };

@@ -8,11 +8,10 @@ import re
 import shutil
 import signal
 import subprocess
-import threading
 from pathlib import Path
 
 from disks import Files, plug, pull, s3, said, serve
-from hosts import fetch, main, metric, random_file, run, start, stop, tests_in, until, works
+from hosts import fetch, main, metric, random_file, repeating, run, start, stop, tests_in, until, works
 
 KEY = "--encryption-key-file key"
 MARK = b"marked-plaintext"
@@ -122,31 +121,19 @@ def test_a_start_names_the_way():
 
 def test_keys_rotate_while_clients_work():
     new_key()
-    disks, files, old, done = ["d1", "d2", "d3"], Files(), Path("key").read_text(), threading.Event()
+    disks, files, old = ["d1", "d2", "d3"], Files(), Path("key").read_text()
     for name in disks:
         disk(name)
     process = serve(disks, f"{KEY} --bucket files")
     run("minfs encryption require")
-    before, failures = status()["keys"], []
-
-    def write():
-        while not done.wait(0.2):
-            try:
-                files.put([50_000])
-            except AssertionError as error:
-                failures.append(error)
-
-    writer = threading.Thread(target=write)
-    writer.start()
-    new_key()
-    new = Path("key").read_text()
-    until("the lost key shows", lambda: "KEY LOST" in run("minfs cluster"))
-    Path("key").write_text(new + old)
-    until("all have the new key", lambda: works("minfs encryption") and len(status()["keys"]) == 1 and status()["keys"] != before)
-    Path("key").write_text(new)
-    done.set()
-    writer.join()
-    assert not failures, failures
+    before = status()["keys"]
+    with repeating(lambda: files.put([50_000]), pause=0.2):
+        new_key()
+        new = Path("key").read_text()
+        until("the lost key shows", lambda: "KEY LOST" in run("minfs cluster"))
+        Path("key").write_text(new + old)
+        until("all have the new key", lambda: works("minfs encryption") and len(status()["keys"]) == 1 and status()["keys"] != before)
+        Path("key").write_text(new)
     pull("d2")
     until("the disk is gone", lambda: "d2 is not used" in said())
     os.remove("d2.img")

@@ -24,7 +24,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
 from functions import all_pass  # noqa: E402
-from wait import until  # noqa: E402
+from wait import repeating, until  # noqa: E402, F401
 
 NEAR, FAR = "10.66.0.1", "10.66.0.2"
 KEYS = {"MINFS_ACCESS_KEY": "tester", "MINFS_SECRET_KEY": "a-made-up-secret"}

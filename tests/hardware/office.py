@@ -7,12 +7,11 @@ import re
 import shutil
 import signal
 import struct
-import threading
 import time
 from contextlib import contextmanager
 from pathlib import Path
 
-from hosts import FAR, KEYS, NEAR, clock, disk, main, metric, random_file, run, start, stop, tests_in, until, works
+from hosts import FAR, KEYS, NEAR, clock, disk, main, metric, random_file, repeating, run, start, stop, tests_in, until, works
 
 PROFILE = "laptop/minfs/profiles/default.d"
 PERIOD = 120 * 24 * 3600
@@ -304,21 +303,11 @@ def served(there, host, port, field):
 @contextmanager
 def under_load(*commands):
     """Each command runs again and again, and must never fail."""
-    has_ended, results = threading.Event(), []
-
-    def work():
-        while not has_ended.is_set():
-            results.extend((command, works(command)) for command in commands)
-
-    worker = threading.Thread(target=work)
-    worker.start()
-    try:
+    results = []
+    with repeating(lambda: results.extend((command, works(command)) for command in commands)):
         yield
         goal = len(results) + 2 * len(commands)
         until("the load goes on", lambda: len(results) >= goal)
-    finally:
-        has_ended.set()
-        worker.join()
     assert all(has_worked for _, has_worked in results), [command for command, has_worked in results if not has_worked]
 
 

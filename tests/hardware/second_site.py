@@ -2,19 +2,16 @@
 
 import contextlib
 import glob
-import itertools
 import json
 import os
 import random
 import shutil
 import statistics
-import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 from pathlib import Path
 
-from hosts import KEYS, NEAR, carried, link, main, run, start, stop, until, works
+from hosts import KEYS, NEAR, carried, link, main, repeating, run, start, stop, until, works
 from office import mount, serve
 
 SOURCE = f"data --network {NEAR}"
@@ -66,21 +63,16 @@ def content_of(number):
 @contextlib.contextmanager
 def writes():
     """Overwrites 20 files in turn. So each state of the source has the last 20 numbers, and no others."""
-    has_ended, written = threading.Event(), []
+    written = []
 
     def write():
-        for number in itertools.takewhile(lambda _: not has_ended.wait(0.15), itertools.count()):
-            Path("next").write_bytes(content_of(number))
-            until("the source takes it", lambda name=number % 20: works(f"minfs put next /work/{name}"))
-            written.append(len(content_of(number)))
+        number = len(written)
+        Path("next").write_bytes(content_of(number))
+        until("the source takes it", lambda: works(f"minfs put next /work/{number % 20}"))
+        written.append(len(content_of(number)))
 
-    with ThreadPoolExecutor() as pool:
-        writer = pool.submit(write)
-        try:
-            yield written
-        finally:
-            has_ended.set()
-        writer.result()
+    with repeating(write, pause=0.15):
+        yield written
 
 
 def count_of_writes(name):

@@ -9,6 +9,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
 import wait  # noqa: E402
+from wait import repeating  # noqa: E402, F401
 
 ROOT = Path(__file__).resolve().parents[2]
 PROGRAMS = Path(os.environ["MINFS_BIN_DIR"])

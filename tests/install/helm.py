@@ -10,15 +10,13 @@ import shutil
 import socket
 import subprocess
 import sys
-import threading
 import time
 import tomllib
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
 import kubernetes
-from common import ROOT, run, succeeds, until
+from common import ROOT, repeating, run, succeeds, until
 from kubernetes import block_of, get, is_ready
 
 CHART = "ops/helm/minfs"
@@ -78,25 +76,19 @@ class User(kubernetes.User):
     @contextmanager
     def rolling(self, *replaced):
         """The pods of these components are replaced, one at a time. No request fails, although curl repeats none."""
-        before, done, first, slowest = running(), threading.Event(), len(self.files), [0]
+        before, first, slowest = running(), len(self.files), [0]
 
         def work():
-            while not done.wait(0.3):
-                begun = time.monotonic()
-                self.check_files([self.put(), f"file{first}"])
-                slowest[0] = max(slowest[0], time.monotonic() - begun)
-                ready = [pod["metadata"]["name"] for pod in get("pods")["items"] if is_ready(pod)]
-                for component in ("meta", "data"):
-                    assert sum(component in name for name in ready) >= 2, f"only these are ready: {ready}"
+            begun = time.monotonic()
+            self.check_files([self.put(), f"file{first}"])
+            slowest[0] = max(slowest[0], time.monotonic() - begun)
+            ready = [pod["metadata"]["name"] for pod in get("pods")["items"] if is_ready(pod)]
+            for component in ("meta", "data"):
+                assert sum(component in name for name in ready) >= 2, f"only these are ready: {ready}"
 
-        with ThreadPoolExecutor() as threads:
-            worker = threads.submit(work)
-            try:
-                yield
-                self.settle()
-            finally:
-                done.set()
-            worker.result()
+        with repeating(work, pause=0.3):
+            yield
+            self.settle()
         after = running()
         for name, uid in before.items():
             assert (after.get(name) != uid) == (name.split("-")[1] in replaced), f"{name}: only {replaced} should be new"

@@ -6,7 +6,6 @@ import signal
 import sqlite3
 import subprocess
 import tarfile
-import threading
 import unittest
 from datetime import UTC, datetime, timedelta
 
@@ -162,18 +161,14 @@ class Steps(Case):
         site = self.site("--bucket", "data")
         database = sqlite3.connect(sites.mount(self, site) / "data/db", check_same_thread=False)
         database.execute("create table accounts (amount, padding)")
-        has_ended = threading.Event()
 
-        def work():
-            while not has_ended.is_set():
-                with database:
-                    database.execute("insert into accounts values (7, randomblob(3000)), (-7, randomblob(3000))")
+        def insert():
+            with database:
+                database.execute("insert into accounts values (7, randomblob(3000)), (-7, randomblob(3000))")
 
-        far, worker = Follower(self, site.options), threading.Thread(target=work, daemon=True)
-        worker.start()
-        until("there are steps", lambda: len(far.steps()) >= 8)
-        has_ended.set()
-        worker.join()
+        far = Follower(self, site.options)
+        with servers.repeating(insert):
+            until("there are steps", lambda: len(far.steps()) >= 8)
         database.close()
         counts = []
         for name in far.points():

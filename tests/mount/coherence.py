@@ -17,13 +17,12 @@ import struct
 import threading
 import time
 import zlib
-from concurrent.futures import ThreadPoolExecutor
 from errno import EAGAIN
 from os import O_APPEND, O_CREAT, O_DSYNC, O_RDONLY, O_RDWR, O_TRUNC, O_WRONLY, SEEK_CUR, SEEK_END, SEEK_SET
 from pathlib import Path
 
 from harness import BUSY, EVENTUALLY, KIB, Mount, check, ended, local, main, opened, python, refused, remote, sync, together, until
-from harness import run, write_durably
+from harness import repeating, run, write_durably
 
 SEED, ROUNDS = int(os.environ.get("MINFS_MOUNT_SEED", "1")), int(os.environ.get("MINFS_MOUNT_ROUNDS", "3"))
 SECONDS = float(os.environ.get("MINFS_MOUNT_SECONDS", "1.5"))
@@ -239,24 +238,6 @@ def beside_truncations_each_byte_read_was_written(a, b):
     paths = [a / "f", b / "f"]
     paths[0].touch()
     return read_beside([(path, O_WRONLY | O_APPEND, rewrite) for path in paths], paths)
-
-
-@contextlib.contextmanager
-def repeating(*calls):
-    """Repeats each call in a thread of its own."""
-
-    def repeat(call):
-        while not done.is_set():
-            call()
-
-    done = threading.Event()
-    with ThreadPoolExecutor(len(calls)) as threads:
-        results = threads.map(repeat, calls)
-        try:
-            yield
-        finally:
-            done.set()
-        list(results)
 
 
 @check

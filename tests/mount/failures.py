@@ -6,40 +6,33 @@ import os
 import random
 import re
 import signal
-import threading
 from errno import EAGAIN
 from pathlib import Path
 
 import programs
-from harness import EVENTUALLY, KIB, MIB, Mount, ask, check, ended, main, need_root, opened, python, refused, together, until
-from harness import waits_for_a_mount, write_durably
+from harness import EVENTUALLY, KIB, MIB, Mount, ask, check, ended, main, need_root, opened, python, refused, until
+from harness import repeating, waits_for_a_mount, write_durably
 
 
 @check
 def calls_go_on_when_the_leader_and_a_dataserver_are_killed(a, b):
-    done, written = threading.Event(), {}
+    written = {}
 
     def work():
-        while not done.is_set():
-            n = len(written)
-            content = random.Random(n).randbytes([3 * KIB, 200 * KIB, MIB][n % 3])
-            write_durably(a / "new", content)
-            (a / "new").rename(a / str(n))
-            assert (b / str(n)).read_bytes() == content
-            written[n] = content
+        n = len(written)
+        content = random.Random(n).randbytes([3 * KIB, 200 * KIB, MIB][n % 3])
+        write_durably(a / "new", content)
+        (a / "new").rename(a / str(n))
+        assert (b / str(n)).read_bytes() == content
+        written[n] = content
 
-    def faults():
-        try:
+    with opened(a / "lock") as held, opened(b / "lock") as other:
+        fcntl.flock(held, fcntl.LOCK_EX)
+        with repeating(work):
             for fault in ("kill-leader", "kill-dataserver 0", "start-dataserver 0"):
                 ask(fault)
                 enough = len(written) + 3
                 until(f"files are written after {fault}", lambda enough=enough: len(written) >= enough)
-        finally:
-            done.set()
-
-    with opened(a / "lock") as held, opened(b / "lock") as other:
-        fcntl.flock(held, fcntl.LOCK_EX)
-        together(work, faults)
         refused(EAGAIN, fcntl.flock, other, fcntl.LOCK_EX | fcntl.LOCK_NB)
     assert all((b / str(n)).read_bytes() == content for n, content in written.items())
 

@@ -20,6 +20,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
 import wait  # noqa: E402
+from wait import repeating  # noqa: E402, F401
 from functions import all_pass  # noqa: E402
 
 PROGRAM = os.environ["PROGRAM"]

@@ -55,11 +55,7 @@ async fn an_old_client_works_through_a_follower() {
     };
     assert!(meta.create_node(file).await.unwrap().into_inner().success);
     let size = 8 * BLOCK + BLOCK / 2;
-    let allocate = GetBlockLocationsRequest {
-        path: path.clone(),
-        size,
-        ..Default::default()
-    };
+    let allocate = locations(path.clone(), size);
     let blocks = meta.get_block_locations(allocate).await.unwrap().into_inner();
     assert_eq!(blocks.block_locations.len(), 9);
     assert!(blocks.inode > 0);
@@ -104,11 +100,7 @@ async fn an_old_client_works_through_a_follower() {
         })
         .collect();
     assert_eq!(replicas, expected);
-    let read = GetBlockLocationsRequest {
-        path: path.clone(),
-        size: 0,
-        ..Default::default()
-    };
+    let read = locations(path.clone(), 0);
     let again = meta.get_block_locations(read).await.unwrap().into_inner();
     let ids = |blocks: &GetBlockLocationsResponse| -> Vec<_> {
         blocks
@@ -140,11 +132,7 @@ async fn an_old_client_works_through_a_follower() {
     let (leader, _) = cluster.new_leader(&rest, term).await;
     let mut meta = cluster.raw(leader);
     let second = "/photos/dog.raw".to_owned();
-    let allocate = GetBlockLocationsRequest {
-        path: second.clone(),
-        size: 4 * BLOCK,
-        ..Default::default()
-    };
+    let allocate = locations(second.clone(), 4 * BLOCK);
     let blocks = meta.get_block_locations(allocate).await.unwrap().into_inner();
     assert_eq!(blocks.block_locations.len(), 4);
     spread(&blocks);
@@ -179,11 +167,7 @@ async fn a_read_request_with_an_outdated_size_changes_nothing() {
     let meta = cluster.raw(cluster.others(leader)[0]);
     let path = || "/report".to_owned();
     let blocks = async |size| {
-        let request = GetBlockLocationsRequest {
-            path: path(),
-            size,
-            ..Default::default()
-        };
+        let request = locations(path(), size);
         let answer = meta
             .clone()
             .get_block_locations(request)
@@ -244,4 +228,12 @@ async fn a_read_request_with_an_outdated_size_changes_nothing() {
     assert_eq!(stat().await, before);
     assert_eq!((blocks(0).await, blocks(new).await), (content.clone(), content));
     fleet.stop().await;
+}
+
+fn locations(path: String, size: i64) -> GetBlockLocationsRequest {
+    GetBlockLocationsRequest {
+        path,
+        size,
+        ..Default::default()
+    }
 }

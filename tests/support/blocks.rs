@@ -9,8 +9,8 @@ use std::time::Duration;
 use minfs_client::Client;
 use minfs_dataserver::testing::stored_blocks;
 use minfs_proto::admin::{CheckFilesRequest, FileCounts};
-use minfs_proto::dfs::ReadBlockRequest;
 use minfs_proto::dfs::data_server_service_client::DataServerServiceClient;
+use minfs_proto::dfs::{DeleteBlockRequest, ReadBlockRequest};
 use minfs_security::{Mode, Role};
 use tempfile::TempDir;
 
@@ -334,13 +334,7 @@ pub async fn read_block(addr: &str, block_id: u64) -> Result<Vec<u8>, Vec<u8>> {
     let Ok(mut server) = DataServerServiceClient::connect(format!("http://{addr}")).await else {
         return Err(served);
     };
-    let Ok(answer) = server
-        .read_block(ReadBlockRequest {
-            block_id,
-            ..ReadBlockRequest::default()
-        })
-        .await
-    else {
+    let Ok(answer) = server.read_block(read_request(block_id)).await else {
         return Err(served);
     };
     let mut chunks = answer.into_inner();
@@ -366,4 +360,18 @@ pub fn content(seed: u64, size: usize) -> Vec<u8> {
     }
     bytes.truncate(size);
     bytes
+}
+
+pub fn delete_request(block_id: u64) -> DeleteBlockRequest {
+    DeleteBlockRequest {
+        block_id,
+        ..Default::default()
+    }
+}
+
+pub fn read_request(block_id: u64) -> ReadBlockRequest {
+    ReadBlockRequest {
+        block_id,
+        ..Default::default()
+    }
 }

@@ -4,6 +4,8 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use minfs_client::AttributeChange;
+
 use super::cluster::Cluster;
 use super::process::program;
 
@@ -86,4 +88,12 @@ pub async fn refused(cluster: &Cluster, arguments: &[&str], code: i32, why: &str
     let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert_eq!(output.status.code(), Some(code), "{arguments:?}: {said}");
     assert!(said.contains(why), "{arguments:?}: {said}");
+}
+
+/// Sets one extended attribute.
+pub fn extended(name: &str, value: Vec<u8>) -> AttributeChange {
+    AttributeChange {
+        set_extended: [(name.to_owned(), value)].into(),
+        ..Default::default()
+    }
 }

@@ -13,7 +13,7 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from wait import PATIENCE, until  # noqa: F401 (the suites take both from here)
+from wait import PATIENCE, repeating, until  # noqa: F401 (the suites take them from here)
 
 ROOT = Path(__file__).resolve().parents[2]
 PROGRAMS = Path(os.environ.get("MINFS_BIN_DIR", ROOT / "target/debug")).resolve()

@@ -77,11 +77,7 @@ fn assert_kept(file: &str, present: &Facts) {
 #[tokio::test]
 async fn a_program_for_the_first_client_compiles_and_works() {
     let _turn = shared_turn();
-    let cluster = Cluster::formed(Setup {
-        nodes: 1,
-        ..Setup::default()
-    })
-    .await;
+    let cluster = Cluster::formed(Setup::with_nodes(1)).await;
     let _data = DataServers::started(&cluster, 2).await;
     first_client::run(&cluster.servers(), cluster.dir())
         .await

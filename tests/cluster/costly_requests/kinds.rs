@@ -16,6 +16,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use crate::support::claims::{claim, repeat};
+use crate::support::minfs::extended;
 
 /// One connection of the user.
 #[derive(Clone)]
@@ -213,10 +214,7 @@ pub async fn prepare(anna: &Client, fat: usize, levels: u64) -> u64 {
     anna.change_all(operations).await.unwrap();
     let fat = (0..fat).map(|n| {
         Operation::Create(v1::Create {
-            attributes: Some(v1::AttributeChange {
-                set_extended: [("user.fat".to_owned(), vec![7; 65_000])].into(),
-                ..Default::default()
-            }),
+            attributes: Some(extended("user.fat", vec![7; 65_000])),
             ..create(0, &format!("/anna/fat/{n}"), v1::Kind::File)
         })
     });

@@ -2,14 +2,13 @@
 
 use std::fs;
 
-use minfs_client::proto::dfs::{
-    DeleteBlockRequest, FileType, FinalizeWriteRequest, GetBlockLocationsRequest,
-};
+use minfs_client::proto::dfs::{FileType, FinalizeWriteRequest, GetBlockLocationsRequest};
 use minfs_dataserver::testing::{declared, peer, read, write};
 use serde_json::Value;
 
 use super::restored::restore;
 use crate::integrity::until_sealed;
+use crate::support::blocks::delete_request;
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::minfs::{done, ended, got, minfs, put};
@@ -83,10 +82,7 @@ fn fsck(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
 }
 
 async fn delete_replica(addr: &str, block_id: u64) {
-    let request = DeleteBlockRequest {
-        block_id,
-        ..Default::default()
-    };
+    let request = delete_request(block_id);
     peer(addr).delete_block(request).await.unwrap();
 }
 

@@ -413,6 +413,11 @@ fn write_directly(
     txn.commit().unwrap();
 }
 
+fn delete_forever(raw: &str, recursive: bool) -> Op {
+    let target = target(raw);
+    ClientOp::DeleteForever { target, recursive }.into()
+}
+
 fn set_next_numbers(storage: &Storage, inode: u64, block: u64) {
     let mut counters = counters(storage);
     counters.next_inode = inode;

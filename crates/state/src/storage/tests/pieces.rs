@@ -41,10 +41,7 @@ fn what_is_deleted_forever_leaves_nothing_although_a_snapshot_has_it() {
         snapshot_of("s", Stamp::PRESENT),
         remove("/d", true),
     ]);
-    let forever = Op::Client(ClientOp::DeleteForever {
-        target: target("/d"),
-        recursive: false,
-    });
+    let forever = delete_forever("/d", false);
     apply_op(&mut storage, forever.clone()).unwrap();
     apply_op(&mut storage, reclaim(10, Stamp(0))).unwrap();
     let tables = soundness::decoded(&dump(&storage));

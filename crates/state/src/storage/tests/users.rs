@@ -190,13 +190,7 @@ fn each_change_needs_the_documented_right() {
             }),
             here(Right::Administer).into(),
         ),
-        (
-            Op::Client(ClientOp::DeleteForever {
-                target: target("/t/f"),
-                recursive: false,
-            }),
-            here(Right::Administer).into(),
-        ),
+        (delete_forever("/t/f", false), here(Right::Administer).into()),
     ];
     for (op, rights) in documented {
         for missing in std::iter::once(None).chain((0..rights.len()).map(Some)) {

@@ -367,10 +367,7 @@ fn a_folder_of_a_locked_bucket_can_be_deleted_and_its_versions_stay() {
     rig.all([mkdir("/b/d"), text("/b/d/k", "1"), mkdir("/b/e"), mkdir("/b/e/f")]);
     rig.lock("/b/e/f/inner");
     rig.all([text("/b/e/f/inner/k", "1")]);
-    let forever = |raw| ClientOp::DeleteForever {
-        target: target(raw),
-        recursive: true,
-    };
+    let forever = |raw| delete_forever(raw, true);
     assert_eq!(refused(rig.apply(forever("/b/d"))), Reason::ObjectLocked);
     rig.all([remove("/b/d", true)]);
     rig.expire_all();
@@ -390,7 +387,7 @@ fn a_folder_of_a_locked_bucket_can_be_deleted_and_its_versions_stay() {
         remove("/b", true),
         remove("/b/e", true),
         remove("/b/e/f/inner", true),
-        forever("/b/d").into(),
+        forever("/b/d"),
     ] {
         assert_eq!(refused(rig.apply(op)), Reason::ObjectLocked);
     }

@@ -279,11 +279,7 @@ impl World {
             }
             12 => delete_object(key),
             13 => remove(raw, recursive),
-            14..=15 => ClientOp::DeleteForever {
-                target: target(raw),
-                recursive,
-            }
-            .into(),
+            14..=15 => delete_forever(raw, recursive),
             16..=17 => rename(
                 raw,
                 other,

@@ -75,14 +75,7 @@ fn rules_and_erased_history_are_noted() {
         "f",
     );
     bucket.apply(remove("/b/f", false));
-    bucket.assert_notes(
-        ClientOp::DeleteForever {
-            target: target("/b/f"),
-            recursive: false,
-        },
-        "/b",
-        "f",
-    );
+    bucket.assert_notes(delete_forever("/b/f", false), "/b", "f");
 }
 
 #[test]
