@@ -6,9 +6,10 @@ import os
 import struct
 import threading
 import time
-from errno import EIO
+from errno import EACCES, EIO
 
-from harness import EVENTUALLY, EXCHANGE, FOR_ALL_USERS, as_user, check, main, need_root, opened, rename, together
+from harness import EVENTUALLY, EXCHANGE, FOR_ALL_USERS, Mount, as_user, check, local, main, need_root, opened, refused, remote
+from harness import rename, repeating, together, until
 
 ROUNDS = 8
 USER, OTHER = 1001, 1002
@@ -151,6 +152,22 @@ def a_former_owner_changes_no_mode(a, b):
         os.chown(b / str(n), USER, USER)
         together(functools.partial(chmod, a / str(n)), functools.partial(os.chown, b / str(n), 0, 0))
         assert (b / str(n)).stat().st_mode & 0o4000 == 0
+
+
+@check
+def beside_writes_a_chmod_binds_a_mount_that_was_moved(a, b):
+    old, new = local(), local()
+    (old / "mount").mkdir()
+    with Mount(*FOR_ALL_USERS, remote(a), at=old / "mount"), contextlib.ExitStack() as stack:
+        old.rename(new)
+        stack.callback(new.rename, old)
+        path = new / "mount/f"
+        with opened(path, os.O_WRONLY | os.O_CREAT) as file, repeating(*[lambda: os.write(file, b"x")] * 2):
+            for _ in range(10):
+                (b / "f").chmod(0o644)
+                until("the file opens", lambda: as_user(USER)(os.access)(path, os.R_OK, effective_ids=True))
+                (b / "f").chmod(0o600)
+                refused(EACCES, as_user(USER)(os.open), path, os.O_RDONLY)
 
 
 main(*FOR_ALL_USERS)

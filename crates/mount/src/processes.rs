@@ -65,6 +65,11 @@ pub(crate) fn account_of(thread: u32) -> Option<(u32, u32)> {
     last_number("Uid:").zip(last_number("Gid:"))
 }
 
+pub(crate) fn has_group(thread: u32, gid: u32) -> bool {
+    let status = read_to_string(format!("/proc/{thread}/status")).unwrap_or_default();
+    field(&status, "Groups:").is_some_and(|groups| groups.split(' ').any(|group| group.parse() == Ok(gid)))
+}
+
 /// Returns whether `thread` and the process `other` share the Linux namespace `kind`, such as `mnt`. Returns `None` if
 /// `/proc` does not reveal that.
 fn shares_namespace(thread: u32, other: &str, kind: &str) -> Option<bool> {

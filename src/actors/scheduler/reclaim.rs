@@ -285,8 +285,8 @@ impl SchedulerActor {
             return;
         }
         let min_free = match self.state.read(|view| has_restored_history(view)) {
-            Ok(false) => self.settings.min_free,
-            Ok(true) | Err(_) => self.settings.min_free_after_restore,
+            Ok(true) | Err(_) if reports.refused_for_space == 0 => self.settings.min_free_after_restore,
+            Ok(_) | Err(_) => self.settings.min_free,
         };
         self.reclaiming.share_for_space = self.reclaiming.free_space.share_to_expire(
             reports,

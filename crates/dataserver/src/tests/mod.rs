@@ -292,11 +292,7 @@ async fn wrong_requests_are_refused_with_a_reason() {
     assert_eq!(a.read(8).await.unwrap(), b"");
     assert_eq!(a.read(9).await, Err(Code::NotFound));
     assert_eq!(a.read(0).await, Err(Code::InvalidArgument));
-    let request = CopyBlockRequest {
-        block_id: 9,
-        source_address: a.addr().to_owned(),
-        ..Default::default()
-    };
+    let request = copy_request(9, a.addr().to_owned());
     let status = a.peer.clone().copy_block(request).await.unwrap_err();
     assert_eq!(status.code(), Code::InvalidArgument, "{status}");
     assert_eq!(a.blocks().0, [8]);
@@ -353,11 +349,7 @@ async fn copy_and_delete_by_request() {
     let data = some_bytes(1 << 20, 0);
     assert!(write(&a.peer, metadata(7, &[]), &data).await.unwrap().success);
     let copy = async |to: &Node, block_id: u64, from: &str| {
-        let request = CopyBlockRequest {
-            block_id,
-            source_address: from.to_owned(),
-            ..Default::default()
-        };
+        let request = copy_request(block_id, from.to_owned());
         let answer = to.peer.clone().copy_block(request).await;
         answer.map(|answer| assert!(answer.into_inner().success))
     };
@@ -430,11 +422,7 @@ async fn a_full_disk_refuses_a_write_at_once() {
     let beat = meta.reported(full.server.id(), &[], &[]).await;
     assert_eq!(beat.free_space, 0);
     assert!(beat.total_capacity > 0);
-    let request = CopyBlockRequest {
-        block_id: 1,
-        source_address: a.addr().to_owned(),
-        ..Default::default()
-    };
+    let request = copy_request(1, a.addr().to_owned());
     let status = full.peer.clone().copy_block(request).await.unwrap_err();
     assert_eq!(status.code(), Code::ResourceExhausted);
 }
@@ -572,4 +560,12 @@ async fn a_failed_start_reports_the_reason() {
     let lonely = Settings::new(dir.path(), Vec::new());
     let error = DataServer::start(lonely).await.unwrap_err();
     assert!(matches!(error, StartError::NobodyToReportTo));
+}
+
+fn copy_request(block_id: u64, source_address: String) -> CopyBlockRequest {
+    CopyBlockRequest {
+        block_id,
+        source_address,
+        ..Default::default()
+    }
 }

@@ -58,6 +58,8 @@ pub(super) struct KernelView {
     pub last_call: Option<Resize>,
     /// What the kernel checks permissions against, if that is known.
     pub access: Option<Access>,
+    /// Whether `access` is only assumed, because the mount cannot probe its files.
+    pub doubts_access: bool,
     /// The thread that is storing a byte.
     pub store: Option<u32>,
 }

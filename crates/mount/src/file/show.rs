@@ -95,9 +95,10 @@ impl File {
         self.refresh(fs, if is_private { Duration::MAX } else { Duration::ZERO })
             .await?;
         while occasion != RefreshReason::Entry && self.state().needs_probe() {
+            let offers_size = occasion != RefreshReason::Lock && self.state().has_shrunk();
             match self.shrink(fs, true).await {
                 // A notification would make the kernel ignore this reply.
-                Shrunk::Assumed if occasion != RefreshReason::Lock => return Ok(self.attr_for_probe()),
+                Shrunk::Assumed if offers_size => return Ok(self.attr_for_probe()),
                 Shrunk::Blocked if self.is_written() => (),
                 Shrunk::Confirmed(_) | Shrunk::Assumed | Shrunk::Blocked => break,
             }
@@ -119,7 +120,8 @@ impl File {
             let size = state.size();
             state.kernel.lower(size);
             state.kernel.ceiling = state.kernel.size;
-            state.kernel.access = Some(state.access());
+            let access = Some(state.access());
+            state.kernel.doubts_access |= std::mem::replace(&mut state.kernel.access, access) != access;
             Shrunk::Assumed
         })
     }
@@ -333,7 +335,8 @@ impl File {
     pub(crate) fn shown(&self) -> Option<(u64, FileAttr)> {
         let state = self.state();
         let attr = state.attr(self.number);
-        (state.kernel.has(attr.size) && self.showing.try_lock().is_ok()).then_some((state.node.version, attr))
+        let is_current = state.kernel.has(attr.size) && !state.needs_probe();
+        (is_current && self.showing.try_lock().is_ok()).then_some((state.node.version, attr))
     }
 
     /// Starts a background check for changes by other clients, unless the file was checked recently.

@@ -18,10 +18,10 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use fuser::{
     BsdFileFlags, CopyFileRangeFlags, Errno, FileAttr, FileHandle, Filesystem, FopenFlags, INodeNo,
-    InitFlags, IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, PollEvents, PollFlags, PollNotifier,
-    RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty,
-    ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite,
-    ReplyXattr, Request, RequestId, StatxMask, TimeOrNow, WriteFlags, XattrFlags,
+    InitFlags, IoctlFlags, KernelConfig, LockOwner, OpenAccMode, OpenFlags, Owner, PollEvents, PollFlags,
+    PollNotifier, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus,
+    ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx,
+    ReplyWrite, ReplyXattr, Request, RequestId, StatxMask, TimeOrNow, WriteFlags, XattrFlags,
 };
 use futures::FutureExt;
 use minfs_client::names::escape;
@@ -44,6 +44,9 @@ use crate::xattrs::{ALL_STORED, Setter};
 const LOCK_MODES: [LockMode; 3] = [LockMode::Shared, LockMode::Exclusive, LockMode::Unlock];
 
 const SEEK_HOLE: i32 = 4;
+
+/// The flag with which the kernel opens a program to run it.
+const FMODE_EXEC: i32 = 0x20;
 
 fn lock_of(owner: LockOwner, start: u64, end: u64, kind: i32, pid: u32) -> Lock {
     let mode = LOCK_MODES.get(kind as usize).copied().unwrap_or(LockMode::Unlock);
@@ -237,8 +240,11 @@ impl Filesystem for Requests {
             mtime,
             ..Changes::default()
         };
-        let by = setter(req);
+        let (by, ids) = (setter(req), req.uid().zip(req.gid()));
         let work = |call: Call| async move {
+            if size.is_some() && fh.is_none() {
+                call.fs.check_mode(ino.0, call.pid, ids, 0o2)?;
+            }
             if let Some(open) = fh.and_then(|fh| call.fs.open_files.get(fh.0).ok()) {
                 match size {
                     Some(_) => open.check_edit()?,
@@ -391,7 +397,17 @@ impl Filesystem for Requests {
         if has(flags.0, OFlags::RWMODE) {
             self.fs.note_writing_account(ino.0, uid_of(req));
         }
-        let work = |call: Call| async move { call.fs.open(call.pid, ino.0, flags.0).await };
+        let ids = req.uid().zip(req.gid());
+        let wanted = match flags.acc_mode() {
+            _ if flags.0 & FMODE_EXEC != 0 => 0o1,
+            OpenAccMode::O_RDONLY => 0o4,
+            OpenAccMode::O_WRONLY => 0o2,
+            OpenAccMode::O_RDWR => 0o6,
+        };
+        let work = |call: Call| async move {
+            call.fs.check_mode(ino.0, call.pid, ids, wanted)?;
+            call.fs.open(call.pid, ino.0, flags.0).await
+        };
         self.serve(("open", req), reply, work, move |reply, handle| {
             reply.opened(FileHandle(handle), caching(flags.0));
         });

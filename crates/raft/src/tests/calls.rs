@@ -225,31 +225,20 @@ async fn invalid_requests_are_refused() {
         entries: vec![entry(1, 0)],
         ..Default::default()
     };
+    let with_entries = |entries| pb::AppendRequest {
+        entries,
+        ..good.clone()
+    };
     let bad = [
         pb::AppendRequest {
             vote: None,
             ..good.clone()
         },
-        pb::AppendRequest {
-            entries: vec![entry(1, 1)],
-            ..good.clone()
-        },
-        pb::AppendRequest {
-            entries: vec![entry(1, 0), entry(1, 2)],
-            ..good.clone()
-        },
-        pb::AppendRequest {
-            entries: vec![entry(2, 0), entry(1, 1)],
-            ..good.clone()
-        },
-        pb::AppendRequest {
-            entries: vec![entry(3, 0)],
-            ..good.clone()
-        },
-        pb::AppendRequest {
-            entries: vec![pb::Entry::default()],
-            ..good.clone()
-        },
+        with_entries(vec![entry(1, 1)]),
+        with_entries(vec![entry(1, 0), entry(1, 2)]),
+        with_entries(vec![entry(2, 0), entry(1, 1)]),
+        with_entries(vec![entry(3, 0)]),
+        with_entries(vec![pb::Entry::default()]),
         pb::AppendRequest {
             vote: leader_vote(u64::MAX),
             ..good.clone()

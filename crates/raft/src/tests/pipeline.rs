@@ -101,9 +101,7 @@ fn option() -> RPCOption {
 async fn requests_wait_only_when_too_many_are_under_way() {
     let mut scene = scene().await;
     let input = futures::stream::iter((0..200).map(|index| request(index, 10)));
-    let mut results = RaftNetworkV2::stream_append(&mut scene.peer, input, option())
-        .await
-        .unwrap();
+    let mut results = scene.peer.stream_append(input, option()).await.unwrap();
 
     // The largest allowed number of requests arrives before any response, and not one more.
     let mut arrived = 0;
@@ -152,9 +150,7 @@ async fn the_bytes_under_way_are_limited() {
         sender.send(request(index, 5 << 20)).unwrap();
     }
     let input = Box::pin(UnboundedReceiverStream::new(input));
-    let mut results = RaftNetworkV2::stream_append(&mut scene.peer, input, option())
-        .await
-        .unwrap();
+    let mut results = scene.peer.stream_append(input, option()).await.unwrap();
     let mut arrived = 0;
     while arrived < 2 {
         tokio::select! {
@@ -185,9 +181,7 @@ async fn a_commit_index_is_merged_into_the_next_request_with_entries() {
     let mut scene = scene().await;
     let input = [request(0, 1), commit(0), commit(0), request(1, 1), commit(1)];
     let input = Box::pin(futures::stream::iter(input).chain(futures::stream::pending()));
-    let mut results = RaftNetworkV2::stream_append(&mut scene.peer, input, option())
-        .await
-        .unwrap();
+    let mut results = scene.peer.stream_append(input, option()).await.unwrap();
     let mut seen = Vec::new();
     // No entries follow the last commit index. It is sent after a delay.
     while seen.len() < 3 {
@@ -239,9 +233,7 @@ fn followers_learn_the_commit_index_now_and_then_while_entries_come() {
 async fn a_delayed_commit_index_is_sent_before_the_stream_ends() {
     let mut scene = scene().await;
     let input = futures::stream::iter([request(0, 1), commit(0)]);
-    let mut results = RaftNetworkV2::stream_append(&mut scene.peer, input, option())
-        .await
-        .unwrap();
+    let mut results = scene.peer.stream_append(input, option()).await.unwrap();
     for index in [0, 0] {
         tokio::select! {
             request = scene.seen.recv() => drop(request.unwrap()),
@@ -275,9 +267,7 @@ async fn a_response_without_a_request_ends_the_stream() {
     let mut scene = scene().await;
     scene.answers.send(matching(0)).await.unwrap();
     let input = Box::pin(futures::stream::pending());
-    let mut results = RaftNetworkV2::stream_append(&mut scene.peer, input, option())
-        .await
-        .unwrap();
+    let mut results = scene.peer.stream_append(input, option()).await.unwrap();
     let result = results.next().await.unwrap();
     assert!(matches!(result, Err(RPCError::Unreachable(_))), "{result:?}");
 }
@@ -288,9 +278,7 @@ async fn dropping_the_results_drops_the_requests() {
     let (sender, input) = mpsc::unbounded_channel();
     sender.send(request(0, 1)).unwrap();
     let input = Box::pin(UnboundedReceiverStream::new(input));
-    let mut results = RaftNetworkV2::stream_append(&mut scene.peer, input, option())
-        .await
-        .unwrap();
+    let mut results = scene.peer.stream_append(input, option()).await.unwrap();
     tokio::select! {
         request = scene.seen.recv() => drop(request.unwrap()),
         result = results.next() => panic!("{result:?}"),

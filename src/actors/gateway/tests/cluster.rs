@@ -267,11 +267,7 @@ async fn a_follower_forwards_requests_to_the_leader() {
 #[actix::test]
 async fn a_forwarded_heartbeat_keeps_the_address_of_its_sender() {
     let rig = Rig::leading().await;
-    let mut request = Request::new(HeartbeatRequest {
-        data_server_id: "ds-1".into(),
-        data_server_addr: "[::]:8001".into(),
-        ..Default::default()
-    });
+    let mut request = Request::new(heartbeat_request("ds-1".into(), "[::]:8001".into()));
     request
         .metadata_mut()
         .insert(metadata::FORWARDED, "meta-2".parse().unwrap());
@@ -431,11 +427,7 @@ async fn the_leader_learns_when_the_connection_of_a_data_server_ends() {
         let id = format!("ds-{way}");
         let endpoint = Endpoint::from_shared(format!("http://{}", to.addr)).unwrap();
         let mut client = MetaServerServiceClient::new(endpoint.connect().await.unwrap());
-        let beat = HeartbeatRequest {
-            data_server_id: id.clone(),
-            data_server_addr: "h:1".into(),
-            ..Default::default()
-        };
+        let beat = heartbeat_request(id.clone(), "h:1".into());
         client.heartbeat(beat.clone()).await.unwrap();
         client.heartbeat(beat).await.unwrap();
         drop(client);

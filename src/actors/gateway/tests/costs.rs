@@ -91,10 +91,7 @@ async fn entries_with_large_attributes_come_in_pages_that_every_client_accepts()
     }
     assert_eq!(watched, names);
 
-    let list = v1::ListRequest {
-        target: target(),
-        ..Default::default()
-    };
+    let list = list_request(target());
     let (mut pages, mut listed) = (files.list(list).await.unwrap().into_inner(), Vec::new());
     while let Some(page) = pages.message().await.unwrap() {
         assert!(page.encoded_len() < MOST);
@@ -102,10 +99,7 @@ async fn entries_with_large_attributes_come_in_pages_that_every_client_accepts()
     }
     assert_eq!(listed, names);
 
-    let file = v1::LocateRequest {
-        target: Some("/100".into()),
-        ..Default::default()
-    };
+    let file = locate_request(Some("/100".into()));
     let each = v1::LocateEachRequest {
         files: vec![file; 1000],
     };

@@ -78,10 +78,7 @@ async fn who_reads_from_data_servers_waits_until_they_have_the_content() {
     let rig = Rig::with_data_servers(3).await;
     rig.put(small("/f", b"abc")).await.unwrap();
     let each = LocateEachRequest {
-        files: vec![LocateRequest {
-            target: Some("/f".into()),
-            ..LocateRequest::default()
-        }],
+        files: vec![locate_request(Some("/f".into()))],
     };
     let mut files = rig.files();
     let waiting = async {

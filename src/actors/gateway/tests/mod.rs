@@ -11,7 +11,7 @@ use minfs_proto::admin::admin_service_client::AdminServiceClient;
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
 use minfs_proto::dfs::*;
 use minfs_proto::ids::ServerId;
-use minfs_proto::metadata;
+use minfs_proto::{metadata, v1};
 use minfs_raft::types::Node;
 use minfs_state::domain::blocks::failure_domains::FailureDomains;
 use minfs_state::domain::blocks::placement::{self, Replicas};
@@ -776,5 +776,27 @@ async fn until(what: &str, mut fact: impl AsyncFnMut() -> bool) {
     while !fact().await {
         assert!(Instant::now() < deadline, "never happened: {what}");
         tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
+fn locate_request(target: Option<v1::Target>) -> v1::LocateRequest {
+    v1::LocateRequest {
+        target,
+        ..Default::default()
+    }
+}
+
+fn list_request(target: Option<v1::Target>) -> v1::ListRequest {
+    v1::ListRequest {
+        target,
+        ..Default::default()
+    }
+}
+
+fn heartbeat_request(data_server_id: String, data_server_addr: String) -> HeartbeatRequest {
+    HeartbeatRequest {
+        data_server_id,
+        data_server_addr,
+        ..Default::default()
     }
 }

@@ -142,17 +142,9 @@ impl Secured {
             Rpc::GetReplicationInfo => ask!(meta.get_replication_info(GetReplicationInfoRequest { path })),
             Rpc::GetClusterInfo => ask!(meta.get_cluster_info(GetClusterInfoRequest {})),
             Rpc::GetLeader => ask!(meta.get_leader(GetLeaderRequest {})),
-            Rpc::Heartbeat => ask!(meta.heartbeat(HeartbeatRequest {
-                data_server_id: "ds-1".into(),
-                data_server_addr: "ds-1:8000".into(),
-                ..Default::default()
-            })),
+            Rpc::Heartbeat => ask!(meta.heartbeat(heartbeat_request("ds-1".into(), "ds-1:8000".into()))),
             Rpc::ReportBlocks => {
-                let heartbeat = HeartbeatRequest {
-                    data_server_id: "ds-1".into(),
-                    data_server_addr: "ds-1:8000".into(),
-                    ..Default::default()
-                };
+                let heartbeat = heartbeat_request("ds-1".into(), "ds-1:8000".into());
                 let report = minfs_proto::admin::ReportBlocksRequest::new(&heartbeat, &Default::default());
                 let mut reports =
                     minfs_proto::admin::reports_client::ReportsClient::new(self.rig.channel.clone());
@@ -195,10 +187,7 @@ impl Secured {
                 target,
                 ..Default::default()
             })),
-            Rpc::List => ask_for_stream!(files.list(v1::ListRequest {
-                target,
-                ..Default::default()
-            })),
+            Rpc::List => ask_for_stream!(files.list(list_request(target))),
             Rpc::ListObjects => ask!(files.list_objects(v1::ListObjectsRequest {
                 target,
                 limit: 1,
@@ -215,19 +204,13 @@ impl Secured {
                 id: String::new(),
             })),
             Rpc::RenewTicket => ask!(files.renew_ticket(v1::Block::default())),
-            Rpc::Locate => ask!(files.locate(v1::LocateRequest {
-                target,
-                ..Default::default()
-            })),
+            Rpc::Locate => ask!(files.locate(locate_request(target))),
             Rpc::LocatePage => ask!(files.locate_page(v1::LocatePageRequest {
                 target,
                 ..Default::default()
             })),
             Rpc::LocateEach => {
-                let files_asked = vec![v1::LocateRequest {
-                    target,
-                    ..Default::default()
-                }];
+                let files_asked = vec![locate_request(target)];
                 let asked = self.request(shown, v1::LocateEachRequest { files: files_asked });
                 let answer = files.locate_each(asked).await?.into_inner();
                 match answer.results[0].result.clone() {
@@ -516,10 +499,7 @@ async fn a_page_tells_where_the_next_begins_only_to_who_may_see_that_name() {
             .await;
     }
     for (user, next) in [("user anna", "064"), ("user bert", "")] {
-        let list = v1::ListRequest {
-            target: Some("/a".into()),
-            ..Default::default()
-        };
+        let list = list_request(Some("/a".into()));
         let pages = secured
             .files()
             .list(secured.request(&Shown::Identity(user), list))
@@ -580,10 +560,7 @@ async fn users_see_and_change_what_they_may() {
         );
     }
 
-    let asked = v1::ListRequest {
-        target: Some(v1::Target::default()),
-        ..Default::default()
-    };
+    let asked = list_request(Some(v1::Target::default()));
     let mut pages = secured
         .files()
         .list(secured.request(&bert, asked))

@@ -80,7 +80,7 @@ impl Harness {
     fn new(settings: SchedulerSettings) -> Self {
         let state = TestState::empty();
         state
-            .apply(Op::Upkeep(UpkeepOp::AddServedTime { ms: 0 }))
+            .apply(Op::Upkeep(UpkeepOp::AddServedTime { ms: 1 }))
             .unwrap();
         Harness::with(settings, state)
     }

@@ -100,11 +100,7 @@ async fn a_file_that_changes_during_the_download_is_downloaded_again() {
             test.cluster.set_size("/f", new.len() as u64, &digest);
         }
     };
-    let options = TransferOptions {
-        jobs: 1,
-        ..test.files.options.clone()
-    };
-    let files = Files::new(test.files.client.clone(), options);
+    let files = with_one_job(&test.files);
     files.get("/f", &test.local("f"), &overwrite).await.unwrap();
     assert!(fs::read(test.local("f")).unwrap() == new);
     assert_eq!(test.names(), ["f"]);
@@ -122,11 +118,7 @@ async fn a_file_that_changes_again_is_reported_as_changed() {
             test.cluster.set_blocks("/f", blocks);
         }
     };
-    let options = TransferOptions {
-        jobs: 1,
-        ..test.files.options.clone()
-    };
-    let files = Files::new(test.files.client.clone(), options);
+    let files = with_one_job(&test.files);
     test.put(&bytes(64 * KIB * 3), "/f").await.unwrap();
     let error = files.get("/f", &test.local("f"), &change).await.unwrap_err();
     assert!(matches!(error, TransferError::Changed(_)), "{error}");
@@ -220,10 +212,14 @@ async fn extents_are_read_from_old_data_servers_with_one_permit() {
         extents,
         ..Block::default()
     };
+    let files = with_one_job(&test.files);
+    assert!(files.read_block(&patched, 3..u64::MAX).await.unwrap() == expected[3..]);
+}
+
+fn with_one_job(files: &Files) -> Files {
     let options = TransferOptions {
         jobs: 1,
-        ..test.files.options.clone()
+        ..files.options.clone()
     };
-    let files = Files::new(test.files.client.clone(), options);
-    assert!(files.read_block(&patched, 3..u64::MAX).await.unwrap() == expected[3..]);
+    Files::new(files.client.clone(), options)
 }

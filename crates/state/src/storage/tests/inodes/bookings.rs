@@ -11,22 +11,7 @@ use crate::domain::formats::{WITH_BOOKINGS, WITH_SOFT_RECALLS};
 use crate::domain::mounts::claims::Leases;
 use crate::domain::state::Totals;
 
-const QUOTAS: [(&str, Room); 2] = [
-    (
-        "/q",
-        Room {
-            bytes: 3000,
-            files: 90,
-        },
-    ),
-    (
-        "/q/inner",
-        Room {
-            bytes: 1500,
-            files: 40,
-        },
-    ),
-];
+const QUOTAS: [(&str, Room); 2] = [("/q", room_for(3000, 90)), ("/q/inner", room_for(1500, 40))];
 
 static CONTENT: [u8; 120] = [7; 120];
 
@@ -112,10 +97,7 @@ impl Mount {
 
     /// Returns whether it had the room.
     fn create(&mut self, rig: &mut Rig, name: &str, bytes: usize) -> bool {
-        let adds = Room {
-            bytes: bytes as u64,
-            files: 1,
-        };
+        let adds = room_for(bytes as u64, 1);
         let Some(left) = self.room.and_then(|room| room.without(adds)) else {
             return false;
         };
@@ -191,13 +173,7 @@ fn no_returned_step_is_refused_and_nobody_is_refused_because_of_room_that_is_onl
                     .into_iter()
                     .for_each(|path: String| drop(rig.ok(remove(&path, false)))),
                 _ => {
-                    let (above, adds) = (
-                        &QUOTAS[..=n % 2],
-                        Room {
-                            bytes: bytes as u64,
-                            files: 1,
-                        },
-                    );
+                    let (above, adds) = (&QUOTAS[..=n % 2], room_for(bytes as u64, 1));
                     let fits = above
                         .iter()
                         .all(|quota| free(&rig, *quota).0.without(adds).is_some());
@@ -290,4 +266,8 @@ fn a_quota_threatens_a_silent_session_only_for_room_that_nobody_else_has() {
 
     assert!(is_leased(&rig.apply(put_whole("/q/inner/x/last", 1))));
     assert_eq!(threatened(&rig), [silent.session]);
+}
+
+fn room_for(bytes: u64, files: u64) -> Room {
+    Room { bytes, files }
 }
