@@ -305,6 +305,9 @@ def by_mapping(file):
 @contextlib.contextmanager
 def by_position(file):
     def shows(content):
+        # An append that comes before the kernel has the size would outdate the size that the mount is bringing.
+        if int(run("stat", "--cached=always", "-Lc%s", f"/proc/{os.getpid()}/fd/{file}")) != len(content) + appended[content]:
+            return False
         appended[content] += os.write(file, b"+")
         os.fsync(file)
         return os.lseek(file, 0, SEEK_CUR) == len(content) + appended[content]
