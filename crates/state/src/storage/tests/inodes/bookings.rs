@@ -268,6 +268,6 @@ fn a_quota_threatens_a_silent_session_only_for_room_that_nobody_else_has() {
     assert_eq!(threatened(&rig), [silent.session]);
 }
 
-fn room_for(bytes: u64, files: u64) -> Room {
+const fn room_for(bytes: u64, files: u64) -> Room {
     Room { bytes, files }
 }
