@@ -236,7 +236,7 @@ impl State {
         access_of(&attr_of(0, &self.node))
     }
 
-    /// Returns whether the kernel may lack a change that no notification can bring, and that it ignores beside writes.
+    /// Returns whether the kernel may have a larger size, or an old mode or owner. No notification can correct those.
     fn needs_probe(&self) -> bool {
         self.has_shrunk() || self.kernel.access != Some(self.access())
     }

@@ -64,7 +64,7 @@ pub(super) struct KernelView {
     pub store: Option<u32>,
 }
 
-/// A call whose thread may not have handled its reply yet. The reply makes the kernel's size at least `end`.
+/// A call that the mount has answered. When its thread runs again, the kernel's size becomes at least `end`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Resize {
     pub kind: Call,
@@ -181,7 +181,7 @@ impl KernelView {
         if kind == Call::Setattr {
             self.epoch += 1;
             self.size = end;
-            // Thread 0 cannot be observed, so it needs a measurement.
+            // Thread 0 is in another pid namespace. The mount cannot see when it has run, so `ceiling` stays.
             if thread != 0 {
                 self.ceiling = end;
             }

@@ -106,13 +106,15 @@ impl File {
         Ok(self.show(fs, occasion).await)
     }
 
-    /// Returns whether the inode's lock belongs to calls that change the file, and so not to the program that asks.
+    /// Returns whether a call is changing the file, or has just changed it. Such calls hold the inode's lock, so the
+    /// program that requests the attributes is probably not holding it.
     fn is_written(&self) -> bool {
         let kernel = &self.state().kernel;
         kernel.resizing > 0 || kernel.last_call.is_some_and(|call| call.at.elapsed() < UNSEEN)
     }
 
-    /// Makes the kernel adopt a smaller size, or another mode or owner. `may_lock` allows to wait for the inode's lock.
+    /// Makes the kernel adopt a smaller size, or another mode or owner. With `may_lock`, it also calls
+    /// [`Probe::touch`], which waits for the inode's lock.
     pub(super) async fn shrink(self: &Arc<Self>, fs: &Arc<Fs>, may_lock: bool) -> Shrunk {
         let shrunk = timeout(SHRINK_WITHIN, Box::pin(self.shrink_by_probe(fs, may_lock))).await;
         shrunk.unwrap_or(Some(Shrunk::Blocked)).unwrap_or_else(|| {
@@ -143,7 +145,8 @@ impl File {
                 (state.kernel.epoch, state.kernel.store, state.kernel.may_rise())
             };
             OptionFuture::from(store.map(has_run)).await;
-            // The size does not prove that a direct write has raised it, because a store may have done so first.
+            // A blocked direct write may still raise the size. The measured size cannot rule that out, because the
+            // mount's own store may have raised it first.
             if may_rise
                 && let Some(blocked) = self.settle().await
                 && (blocked.kind == Call::DirectWrite || probe.size()? < blocked.end)

@@ -47,8 +47,8 @@ pub fn horizon_for<T: ReadTables>(tables: &T, served_ms: u64, keep_ms: u64) -> R
     Ok(tables.mark_before(before)?.unwrap_or_default())
 }
 
-/// Returns whether the history that a restore has brought may still be there. The restore leaves a mark for the time 0,
-/// which is removed once the horizon has passed the restore.
+/// Returns whether history from a restored backup may still exist. A restore stores a mark for the served time 0. That
+/// mark is removed when the horizon has passed the time of the restore.
 ///
 /// # Errors
 /// Fails if the tables cannot be read.
