@@ -2,6 +2,7 @@
 
 import contextlib
 import functools
+import itertools
 import os
 import struct
 import threading
@@ -9,10 +10,10 @@ import time
 from errno import EACCES, EIO
 
 from harness import EVENTUALLY, EXCHANGE, FOR_ALL_USERS, Mount, as_user, check, local, main, need_root, opened, refused, remote
-from harness import rename, repeating, together, until
+from harness import ACCESS, USER, acl, rename, repeating, together, until
 
 ROUNDS = 8
-USER, OTHER = 1001, 1002
+OTHER = 1002
 
 
 def race(a, b, prepare, call):
@@ -106,8 +107,7 @@ def only_one_mount_creates_an_extended_attribute(a, b):
 
 @check
 def a_mode_that_follows_from_the_old_one_undoes_no_chmod(a, b):
-    plain_acl = struct.pack("<I" + "HHi" * 3, 2, 1, 6, -1, 4, 0, -1, 32, 0, -1)
-    changes = [lambda path: os.chown(path, USER, USER), lambda path: os.setxattr(path, "system.posix_acl_access", plain_acl)]
+    changes = [lambda path: os.chown(path, USER, USER), lambda path: os.setxattr(path, ACCESS, acl(6, 0, 0))]
     need_root()
     for n, change in enumerate(changes * ROUNDS):
         ours, theirs = a / str(n), b / str(n)
@@ -155,19 +155,27 @@ def a_former_owner_changes_no_mode(a, b):
 
 
 @check
-def beside_writes_a_chmod_binds_a_mount_that_was_moved(a, b):
-    old, new = local(), local()
-    (old / "mount").mkdir()
-    with Mount(*FOR_ALL_USERS, remote(a), at=old / "mount"), contextlib.ExitStack() as stack:
-        old.rename(new)
-        stack.callback(new.rename, old)
-        path = new / "mount/f"
-        with opened(path, os.O_WRONLY | os.O_CREAT) as file, repeating(*[lambda: os.write(file, b"x")] * 2):
-            for _ in range(10):
-                (b / "f").chmod(0o644)
-                until("the file opens", lambda: as_user(USER)(os.access)(path, os.R_OK, effective_ids=True))
-                (b / "f").chmod(0o600)
-                refused(EACCES, as_user(USER)(os.open), path, os.O_RDONLY)
+def beside_writes_a_chmod_or_chown_binds_a_mount_that_was_moved(a, b):
+    f = b / "f"
+    grants = [lambda: f.chmod(0o666), lambda: os.chown(f, USER, 0), lambda: os.chown(f, 0, USER)]
+    grants.append(lambda: os.setxattr(f, ACCESS, acl(6, 6, 0, user=6, mask=6)))
+    # The second ACL gives the right to a group that USER is not in.
+    for options, closed in itertools.product([[], ["-o", "idmap"]], [acl(6, 6, 0), acl(6, 6, 0, member=6, mask=6)]):
+        old, new = local(), local()
+        (old / "mount").mkdir()
+        with Mount(*FOR_ALL_USERS, *options, remote(a), at=old / "mount"), contextlib.ExitStack() as stack:
+            old.rename(new)
+            stack.callback(new.rename, old)
+            path = new / "mount/f"
+            with opened(path, os.O_WRONLY | os.O_CREAT) as file, repeating(*[lambda: os.write(file, b"x")] * 2):
+                for grant in grants * 2:
+                    grant()
+                    until("access", as_user(USER)(functools.partial(os.access, path, os.W_OK, effective_ids=True)))
+                    os.close(as_user(USER)(os.open)(path, os.O_RDWR))
+                    os.chown(f, 0, 0)
+                    os.setxattr(f, ACCESS, closed)
+                    refused(EACCES, as_user(USER)(os.open), path, os.O_RDONLY)
+                    refused(EACCES, as_user(USER)(os.truncate), path, 0)
 
 
 main(*FOR_ALL_USERS)

@@ -9,16 +9,10 @@ import time
 from errno import EEXIST, ESTALE
 
 from harness import AT_FDCWD, FOR_ALL_USERS, KIB, MIB, Mount, as_user, check, libc, local, main, minfs, need_root, opened
-from harness import refused, remote, run, sync, until, write_durably
+from harness import ACCESS, MEMBER, USER, acl, refused, remote, run, sync, until, write_durably
 
-ACCESS, DEFAULT = "system.posix_acl_access", "system.posix_acl_default"
-USER, MEMBER, STRANGER = 1001, 1002, 1003
-
-
-def acl(owner, group, other, user=None, member=None, mask=None):
-    """The value of the extended attribute. `user` are the permissions of USER, and `member` those of the group MEMBER."""
-    entries = [(1, owner, -1), (2, user, USER), (4, group, -1), (8, member, MEMBER), (16, mask, -1), (32, other, -1)]
-    return struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries if entry[1] is not None)
+DEFAULT = "system.posix_acl_default"
+STRANGER = 1003
 
 
 def may(user, path, flags):

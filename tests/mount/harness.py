@@ -11,6 +11,7 @@ import itertools
 import json
 import os
 import signal
+import struct
 import subprocess
 import sys
 import threading
@@ -32,6 +33,7 @@ EVENTUALLY = 40
 BUSY = 3
 AT_FDCWD, NOREPLACE, EXCHANGE = -100, 1, 2
 # The arguments of a mount that `as_user` can use. Only root has both.
+ACCESS, USER, MEMBER = "system.posix_acl_access", 1001, 1002
 FOR_ALL_USERS = ["--allow-other"] if os.geteuid() == 0 else []
 LIBC = ctypes.CDLL(None, use_errno=True)
 
@@ -174,6 +176,12 @@ def as_user(number):
     finally:
         LIBC.setfsuid(user)
         LIBC.setfsgid(group)
+
+
+def acl(owner, group, other, user=None, member=None, mask=None):
+    """The value of the extended attribute. `user` are the permissions of USER, and `member` those of the group MEMBER."""
+    entries = [(1, owner, -1), (2, user, USER), (4, group, -1), (8, member, MEMBER), (16, mask, -1), (32, other, -1)]
+    return struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries if entry[1] is not None)
 
 
 def together(*calls):

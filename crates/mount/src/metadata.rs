@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fuser::{Errno, FileAttr, INodeNo, TimeOrNow};
+use fuser::{Errno, FileAttr, FileHandle, INodeNo, TimeOrNow};
 use minfs_client::names::unescape;
 use minfs_client::proto::modes::without_setuid;
 use minfs_client::proto::v1::{Expected, SetInode};
@@ -12,7 +12,7 @@ use minfs_client::{AttributeChange, Node, Operation};
 
 use crate::attributes::{attr_of, cluster_time, now};
 use crate::errno::{Result, gone};
-use crate::file::RefreshReason;
+use crate::file::{RefreshReason, Resizing};
 use crate::fs::Fs;
 use crate::inodes::InodeKind;
 use crate::leases::Effect;
@@ -58,18 +58,51 @@ impl Fs {
         }
     }
 
+    /// Serves a `setattr`, which names `handle` if it comes through a descriptor. The guard must live until the reply
+    /// has been sent.
     pub(crate) async fn setattr(
         self: &Arc<Self>,
         by: Setter,
         number: u64,
+        handle: Option<FileHandle>,
+        changes: Changes,
+    ) -> Result<(FileAttr, Option<Resizing>)> {
+        let size = changes.size;
+        let open = handle.and_then(|handle| self.open_files.get(handle.0).ok());
+        let ids = by.uid.zip(by.gid).filter(|_| !by.may_be_mapped);
+        match (open, size) {
+            (Some(open), Some(_)) => open.check_edit()?,
+            (Some(open), None) => open.check()?,
+            (None, Some(_)) => self.check_mode(number, by.pid, ids, 0o2)?,
+            (None, None) => (),
+        }
+        let truncated = size.map(|_| self.file(number)).transpose()?;
+        let Some(file) = truncated.or_else(|| self.open_file(number)) else {
+            self.change_attributes(by, number, changes).await?;
+            return Ok((self.getattr(number, RefreshReason::Entry).await?, None));
+        };
+        let resizing = file.resizing();
+        if let Some(size) = size {
+            file.truncate(self, by.pid, size).await?;
+            self.change_attributes(by, number, changes).await?;
+            by.drop_setuid(self, &file).await?;
+            file.refresh(self, Duration::ZERO).await?;
+        } else if self.probed_by(by.pid).is_none() {
+            self.change_attributes(by, number, changes).await?;
+            self.getattr(number, RefreshReason::Entry).await?;
+        }
+        Ok((file.show_set(by.pid, size).await, Some(resizing)))
+    }
+
+    /// Applies all of `changes` except the size.
+    async fn change_attributes(
+        self: &Arc<Self>,
+        by: Setter,
+        number: u64,
         mut changes: Changes,
-    ) -> Result<FileAttr> {
+    ) -> Result<()> {
         self.owners.keep_stored(number, &mut changes.attributes);
         let (pid, size) = (by.pid, changes.size);
-        let truncated = size.map(|_| self.file(number)).transpose()?;
-        if let Some((file, size)) = truncated.as_ref().zip(size) {
-            file.truncate(self, pid, size).await?;
-        }
         let only_truncates = changes.size.is_some()
             && changes.attributes == AttributeChange::default()
             && matches!(
@@ -102,11 +135,7 @@ impl Fs {
                 set => set?,
             }
         }
-        let Some(file) = truncated else {
-            return self.getattr(number, RefreshReason::Entry).await;
-        };
-        by.drop_setuid(self, &file).await?;
-        Ok(attr_of(number, &self.node(number).await?))
+        Ok(())
     }
 
     /// Returns an inode's current attributes. They are empty for the virtual `.past` directory and its links.

@@ -52,16 +52,16 @@ pub(crate) fn this_thread() -> u32 {
 /// The mount option that allows id-mapped bind mounts, which Kubernetes pods in user namespaces need.
 pub(crate) const ID_MAPPING: &str = "idmap";
 
+/// A uid and a gid.
+pub(crate) type Account = (u32, u32);
+
 /// Returns a thread's file system uid and gid, or `None` if the thread is not visible in `/proc`. They tell accounts
 /// apart, but an id-mapped mount may give the thread other ids in the file system.
-pub(crate) fn account_of(thread: u32) -> Option<(u32, u32)> {
+pub(crate) fn account_of(thread: u32) -> Option<Account> {
     // Read `status` instead of using the owner of `/proc/PID`, which remains root for a daemon that has dropped its
     // privileges.
     let status = read_to_string(format!("/proc/{thread}/status")).ok()?;
-    let last_number = |name| {
-        let numbers = status.lines().find_map(|line| line.strip_prefix(name))?;
-        numbers.split_whitespace().last()?.parse::<u32>().ok()
-    };
+    let last_number = |name| field(&status, name)?.split_whitespace().last()?.parse().ok();
     last_number("Uid:").zip(last_number("Gid:"))
 }
 

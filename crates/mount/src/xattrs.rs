@@ -16,7 +16,7 @@ use crate::file::File;
 use crate::fs::Fs;
 use crate::inodes::ROOT;
 use crate::metadata::Changes;
-use crate::processes::is_capable;
+use crate::processes::{has_group, is_capable};
 
 /// The SELinux label attribute. `ls -l` requests it for every file, until it gets `EOPNOTSUPP` once.
 const LABEL: &str = "security.selinux";
@@ -63,18 +63,12 @@ impl Setter {
     }
 
     fn may_keep_setgid(self, node: &Node) -> bool {
-        let group = node.gid;
-        let is_member = || {
-            let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid)).unwrap_or_default();
-            let groups = status.lines().find_map(|line| line.strip_prefix("Groups:"));
-            groups.is_some_and(|groups| groups.split_whitespace().any(|it| it.parse() == Ok(group)))
-        };
         if self.may_be_mapped {
             // The caller's groups are not known, so keep setgid only on directories. There it grants no privilege, and the
             // `fsGroup` of a Kubernetes pod relies on it.
             return self.uid == Some(0) || node.kind() == Kind::Directory;
         }
-        self.uid == Some(0) || self.gid == Some(group) || is_member()
+        self.uid == Some(0) || self.gid == Some(node.gid) || has_group(self.pid, node.gid)
     }
 }
 

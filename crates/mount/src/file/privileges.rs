@@ -13,7 +13,7 @@ use crate::acl;
 use crate::errno::Result;
 use crate::fs::Fs;
 use crate::metadata::Changes;
-use crate::processes::has_group;
+use crate::processes::{Account, account_of, has_group};
 
 impl File {
     /// Returns whether a write would have to remove any privileges from the file. `clears_setuid` is true for an
@@ -46,34 +46,22 @@ fn without_privileges(node: &Node, clears_setuid: bool) -> Option<Changes> {
 
 impl Fs {
     /// Repeats the kernel's check of the permission bits `wanted`, if the kernel may have used an old mode or owner.
-    /// `ids` are the caller's uid and gid.
-    pub(crate) fn check_mode(
-        &self,
-        number: u64,
-        pid: u32,
-        ids: Option<(u32, u32)>,
-        wanted: u16,
-    ) -> Result<()> {
-        let Some((file, (uid @ 1.., gid))) = self.open_file(number).zip(ids) else {
+    /// `ids` are the caller's uid and gid, which the kernel omits if an id-mapped mount may have changed them. The caller
+    /// then needs the rights that its account has without that mapping.
+    pub(crate) fn check_mode(&self, number: u64, pid: u32, ids: Option<Account>, wanted: u8) -> Result<()> {
+        let Some(file) = self.open_file(number) else {
             return Ok(());
         };
         let state = file.state();
-        let is_adopted = !state.kernel.doubts_access && state.kernel.access == Some(state.access());
-        if is_adopted || state.node.inode == 0 {
+        // A mere race with a `chmod` is no reason to ignore the mapping.
+        let has_changed = ids.is_some() && state.kernel.access != Some(state.access());
+        if !state.kernel.doubts_access && !has_changed || state.node.inode == 0 {
             return Ok(());
         }
+        let (uid, gid) = ids.or_else(|| account_of(pid)).unwrap_or((u32::MAX, u32::MAX));
         let attr = self.shown(state.attr(number));
-        let granted = if uid == attr.uid {
-            attr.perm >> 6
-        } else if state.node.extended.contains_key(acl::ACCESS) {
-            // The kernel has checked the current ACL, whose mask the group bits are.
-            attr.perm >> 3 | attr.perm
-        } else if gid == attr.gid || has_group(pid, attr.gid) {
-            attr.perm >> 3
-        } else {
-            attr.perm
-        };
-        if granted & wanted != wanted {
+        let is_member = |group| group == gid || has_group(pid, group);
+        if uid != 0 && !acl::allows(&state.node, &attr, uid, is_member, wanted) {
             return Err(Errno::EACCES);
         }
         Ok(())

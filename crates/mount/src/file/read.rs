@@ -20,7 +20,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::prefetch::Prefetched;
 use super::ranges::{Ranges, within};
-use super::show::Shrunk;
+use super::show::Correction;
 use super::{File, OpenFile};
 use crate::errno::{PAUSE, Result, errno, gone, patiently};
 use crate::fs::{Fs, locked};
@@ -353,11 +353,11 @@ impl OpenFile {
             }
             // The kernel pads a short reply with zeros, which must lie beyond its size.
             if end < file.state().kernel.ceiling && file.state().has_shrunk() {
-                match file.shrink(fs, false).await {
-                    Shrunk::Confirmed(guard) => _shrinking = Some(guard),
-                    Shrunk::Assumed => (),
+                match file.correct_kernel(fs, false).await {
+                    Correction::Confirmed(guard) => _shrinking = Some(guard),
+                    Correction::Assumed => (),
                     // The error unlocks the pages. It reaches the program only if the kernel's retry fails, too.
-                    Shrunk::Blocked => return Err(Errno::EINTR),
+                    Correction::Blocked => return Err(Errno::EINTR),
                 }
             }
             // A truncating thread sets the kernel's size before it blocks on a page.

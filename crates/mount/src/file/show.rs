@@ -69,8 +69,8 @@ impl Drop for Shrinking {
     }
 }
 
-/// The outcome of [`File::shrink`].
-pub(super) enum Shrunk {
+/// The outcome of [`File::correct_kernel`].
+pub(super) enum Correction {
     /// The kernel's size does not exceed the file's size.
     Confirmed(Arc<Shrinking>),
     /// The mount cannot probe its files, and must trust that the kernel adopts the size from the next reply.
@@ -96,11 +96,11 @@ impl File {
             .await?;
         while occasion != RefreshReason::Entry && self.state().needs_probe() {
             let offers_size = occasion != RefreshReason::Lock && self.state().has_shrunk();
-            match self.shrink(fs, true).await {
+            match self.correct_kernel(fs, true).await {
                 // A notification would make the kernel ignore this reply.
-                Shrunk::Assumed if offers_size => return Ok(self.attr_for_probe()),
-                Shrunk::Blocked if self.is_written() => (),
-                Shrunk::Confirmed(_) | Shrunk::Assumed | Shrunk::Blocked => break,
+                Correction::Assumed if offers_size => return Ok(self.attr_for_probe()),
+                Correction::Blocked if self.is_written() => (),
+                Correction::Confirmed(_) | Correction::Assumed | Correction::Blocked => break,
             }
         }
         Ok(self.show(fs, occasion).await)
@@ -115,20 +115,20 @@ impl File {
 
     /// Makes the kernel adopt a smaller size, or another mode or owner. With `may_lock`, it also calls
     /// [`Probe::touch`], which waits for the inode's lock.
-    pub(super) async fn shrink(self: &Arc<Self>, fs: &Arc<Fs>, may_lock: bool) -> Shrunk {
-        let shrunk = timeout(SHRINK_WITHIN, Box::pin(self.shrink_by_probe(fs, may_lock))).await;
-        shrunk.unwrap_or(Some(Shrunk::Blocked)).unwrap_or_else(|| {
+    pub(super) async fn correct_kernel(self: &Arc<Self>, fs: &Arc<Fs>, may_lock: bool) -> Correction {
+        let outcome = timeout(SHRINK_WITHIN, Box::pin(self.correct_by_probe(fs, may_lock))).await;
+        outcome.unwrap_or(Some(Correction::Blocked)).unwrap_or_else(|| {
             let mut state = self.state();
             let size = state.size();
             state.kernel.lower(size);
             state.kernel.ceiling = state.kernel.size;
             let access = Some(state.access());
             state.kernel.doubts_access |= std::mem::replace(&mut state.kernel.access, access) != access;
-            Shrunk::Assumed
+            Correction::Assumed
         })
     }
 
-    async fn shrink_by_probe(self: &Arc<Self>, fs: &Arc<Fs>, may_lock: bool) -> Option<Shrunk> {
+    async fn correct_by_probe(self: &Arc<Self>, fs: &Arc<Fs>, may_lock: bool) -> Option<Correction> {
         let probe = Probe::open(fs, self).await?;
         if may_lock {
             let mut touch = probe.touch();
@@ -151,7 +151,7 @@ impl File {
                 && let Some(blocked) = self.settle().await
                 && (blocked.kind == Call::DirectWrite || probe.size()? < blocked.end)
             {
-                return Some(Shrunk::Blocked);
+                return Some(Correction::Blocked);
             }
             {
                 let mut state = self.state();
@@ -160,7 +160,7 @@ impl File {
                     state.kernel.access = Some(state.access());
                 }
                 if !state.needs_probe() {
-                    return Some(Shrunk::Confirmed(guard));
+                    return Some(Correction::Confirmed(guard));
                 }
                 if state.kernel.epoch != epoch {
                     continue;
@@ -193,7 +193,7 @@ impl File {
     }
 
     /// Brings the kernel's cache up to the last known version of the file, and returns that version's attributes. A
-    /// size that is too large is left to [`Self::shrink`].
+    /// size that is too large is left to [`Self::correct_kernel`].
     pub(crate) async fn show(self: &Arc<Self>, fs: &Arc<Fs>, occasion: RefreshReason) -> FileAttr {
         loop {
             let seen = self.state().attr(self.number);

@@ -36,7 +36,7 @@ use crate::file::{END, RefreshReason, has};
 use crate::inodes::ChildName;
 use crate::metadata::Changes;
 use crate::names::new_node;
-use crate::processes::account_of;
+use crate::processes::{Account, account_of};
 use crate::requests::{Call, FLUSH, Requests};
 use crate::xattrs::{ALL_STORED, Setter};
 
@@ -72,7 +72,7 @@ fn setter(req: &Request) -> Setter {
 
 /// Returns the caller's uid and gid. On a mount that allows id-mapping, the kernel omits them from requests, so they
 /// are read from `/proc`.
-fn account(req: &Request) -> Option<(u32, u32)> {
+fn account(req: &Request) -> Option<Account> {
     req.uid().zip(req.gid()).or_else(|| account_of(req.pid()))
 }
 
@@ -240,27 +240,8 @@ impl Filesystem for Requests {
             mtime,
             ..Changes::default()
         };
-        let (by, ids) = (setter(req), req.uid().zip(req.gid()));
-        let work = |call: Call| async move {
-            if size.is_some() && fh.is_none() {
-                call.fs.check_mode(ino.0, call.pid, ids, 0o2)?;
-            }
-            if let Some(open) = fh.and_then(|fh| call.fs.open_files.get(fh.0).ok()) {
-                match size {
-                    Some(_) => open.check_edit()?,
-                    None => open.check()?,
-                }
-            }
-            let truncated = size.map(|_| call.fs.file(ino.0)).transpose()?;
-            let Some(file) = truncated.or_else(|| call.fs.open_file(ino.0)) else {
-                return Ok((call.fs.setattr(by, ino.0, changes).await?, None));
-            };
-            let resizing = file.resizing();
-            if call.fs.probed_by(call.pid).is_none() {
-                call.fs.setattr(by, ino.0, changes).await?;
-            }
-            Ok((file.show_set(call.pid, size).await, Some(resizing)))
-        };
+        let by = setter(req);
+        let work = |call: Call| async move { call.fs.setattr(by, ino.0, fh, changes).await };
         let answer = self.attributes(req, ino);
         self.serve(("setattr", req), reply, work, |reply, (attr, _resizing)| {
             answer(reply, attr)
