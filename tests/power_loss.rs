@@ -167,9 +167,7 @@ impl Trial {
         let mut cluster = Cluster::new(Setup {
             nodes,
             // With these settings, the nodes make snapshots and new log files all the time.
-            snapshot_interval: "100ms",
-            snapshot_threshold: 40,
-            ..Setup::default()
+            ..Setup::with_snapshots("100ms", 40)
         });
         for n in cluster.all() {
             cluster.environment(n, "MINFS_PLANTED_BUG", bug.unwrap_or_default().as_ref());

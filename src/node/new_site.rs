@@ -167,8 +167,8 @@ mod tests {
         assert!(expires_at(3000));
         renew_history(&mut storage).unwrap();
         assert_eq!([3000, 3499, 3500].map(expires_at), [false, false, true]);
-        let (limit, horizon) = (1, Stamp::PRESENT);
-        let steps = [served(), UpkeepOp::Reclaim { limit, horizon }.into(), served()];
+        let horizon = Stamp::PRESENT;
+        let steps = [served(), UpkeepOp::Reclaim { limit: 1, horizon }.into(), served()];
         for (index, op) in (2..).zip(steps) {
             assert!(reader.read(|view| has_restored_history(view)).unwrap());
             storage.apply(&[log_record(index, &[command_at(1, op)])]).unwrap();

@@ -13,9 +13,7 @@ async fn a_follower_comes_back_through_a_snapshot() {
     // With local reads, a node answers from its own state.
     let setup = Setup {
         reads: "local",
-        snapshot_interval: "200ms",
-        snapshot_threshold: 50,
-        ..Setup::default()
+        ..Setup::with_snapshots("200ms", 50)
     };
     let mut cluster = Cluster::formed(setup).await;
     let leader = cluster.leader().await;

@@ -15,9 +15,7 @@ async fn entries_missing_in_the_log_are_saved_in_a_snapshot_before_new_entries_a
     // With local reads, a node answers from its own state.
     let setup = Setup {
         reads: "local",
-        snapshot_interval: "200ms",
-        snapshot_threshold: 50,
-        ..Setup::default()
+        ..Setup::with_snapshots("200ms", 50)
     };
     let mut cluster = Cluster::formed(setup).await;
     let leader = cluster.leader().await;

@@ -93,11 +93,7 @@ async fn life(meta: &mut Meta, ids: &str, inode: Option<u64>) -> (Code, u64, Vec
 #[tokio::test]
 async fn a_repeat_with_an_id_gets_the_first_answer_across_failovers_and_snapshots() {
     let _turn = shared_turn();
-    let setup = Setup {
-        snapshot_interval: "200ms",
-        snapshot_threshold: 40,
-        ..Setup::default()
-    };
+    let setup = Setup::with_snapshots("200ms", 40);
     let mut cluster = Cluster::formed(setup).await;
     let leader = cluster.leader().await;
     let follower = cluster.others(leader)[0];

@@ -209,12 +209,7 @@ async fn fill_until_snapshots(cluster: &mut Cluster, client: &Client) {
 #[tokio::test]
 async fn damaged_files_are_detected_and_never_used() {
     let _turn = shared_turn();
-    let mut cluster = comparing(Setup {
-        snapshot_interval: "100ms",
-        snapshot_threshold: 20,
-        ..Setup::default()
-    })
-    .await;
+    let mut cluster = comparing(Setup::with_snapshots("100ms", 20)).await;
     let client = cluster.any_client().await;
     fill_until_snapshots(&mut cluster, &client).await;
     let leader = cluster.leader().await;
@@ -286,10 +281,8 @@ async fn a_large_state_is_verified_while_it_is_served_unless_its_node_was_killed
     let _turn = shared_turn();
     // With this setting, every state counts as large.
     let mut cluster = Cluster::formed(Setup {
-        snapshot_interval: "100ms",
-        snapshot_threshold: 20,
         database: "{ verify_first_up_to: 0 }",
-        ..Setup::default()
+        ..Setup::with_snapshots("100ms", 20)
     })
     .await;
     let client = cluster.any_client().await;

@@ -10,11 +10,7 @@ use crate::support::cluster::{Cluster, Setup, turn};
 /// Returns the time from the kill of the leader until a write is acknowledged. Flushes take so many milliseconds at each node.
 async fn failover(flushes_ms: [u64; 3], busy: Duration) -> Duration {
     // Snapshots purge the log, which has flushes of its own.
-    let mut cluster = Cluster::new(Setup {
-        snapshot_threshold: 4,
-        snapshot_interval: "1s",
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::new(Setup::with_snapshots("1s", 4));
     let preload = Preload::install(&mut cluster);
     let leader = cluster.form().await;
     let (client, term) = (cluster.any_client().await, cluster.answers(leader).await.term);

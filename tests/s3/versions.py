@@ -6,10 +6,10 @@ Usage: versions.py ENDPOINT STEP. `tests/cluster/s3_versions.rs` calls the steps
 import concurrent.futures
 import datetime
 import sys
-import threading
 import zlib
 
 from behaviour import S3, content, keys, put, refused, upload
+from wait import repeating
 
 
 def versioning(bucket, status="Enabled"):
@@ -100,31 +100,18 @@ def folders():
 
 
 def reads_while_others_write():
-    bucket, done = new_bucket("busy"), threading.Event()
-
-    def overwrite():
-        for _ in range(2000):
-            if done.is_set():
-                return
-            put(bucket, "k", body=b"other")
-
-    with concurrent.futures.ThreadPoolExecutor(2) as pool:
-        writers = [pool.submit(overwrite) for _ in range(2)]
-        try:
-            for number in range(15):
-                body = f"{number}".encode()
-                version = S3.put_object(Bucket=bucket, Key="k", Body=body)["VersionId"]
-                source = {"Bucket": bucket, "Key": "k", "VersionId": version}
-                answers = [
-                    S3.get_object(**source),
-                    S3.copy_object(Bucket=bucket, Key="copy", CopySource=source),
-                ]
-                assert [answer["ResponseMetadata"]["RetryAttempts"] for answer in answers] == [0, 0]
-                assert (answers[0]["Body"].read(), content(bucket, "copy")) == (body, body)
-        finally:
-            done.set()
-    for writer in writers:
-        writer.result()
+    bucket = new_bucket("busy")
+    with repeating(*[lambda: put(bucket, "k", body=b"other")] * 2):
+        for number in range(15):
+            body = f"{number}".encode()
+            version = S3.put_object(Bucket=bucket, Key="k", Body=body)["VersionId"]
+            source = {"Bucket": bucket, "Key": "k", "VersionId": version}
+            answers = [
+                S3.get_object(**source),
+                S3.copy_object(Bucket=bucket, Key="copy", CopySource=source),
+            ]
+            assert [answer["ResponseMetadata"]["RetryAttempts"] for answer in answers] == [0, 0]
+            assert (answers[0]["Body"].read(), content(bucket, "copy")) == (body, body)
 
 
 def writes_at_once():

@@ -103,6 +103,15 @@ impl Setup {
         }
     }
 
+    /// Three nodes that take a Raft snapshot after `snapshot_threshold` entries, at most once per `snapshot_interval`.
+    pub fn with_snapshots(snapshot_interval: &'static str, snapshot_threshold: u64) -> Setup {
+        Setup {
+            snapshot_interval,
+            snapshot_threshold,
+            ..Setup::default()
+        }
+    }
+
     /// Creates a directory for the data of servers. A container may have too little shared memory, and then gets the disk.
     fn new_dir(&self) -> TempDir {
         let has_room = rustix::fs::statvfs("/dev/shm").is_ok_and(|it| it.f_bavail * it.f_frsize >= 2 << 30);

@@ -227,9 +227,9 @@ impl Fixture {
 const LONG: Duration = Duration::from_secs(30);
 const SHORT: Duration = Duration::from_millis(60);
 
-pub(super) fn create(path: &str) -> Propose {
+fn proposal_of(op: Op) -> Propose {
     Propose {
-        op: testing::create(path),
+        op,
         request_id: None,
         caller: Default::default(),
         deadline: crate::now() + LONG,
@@ -237,11 +237,12 @@ pub(super) fn create(path: &str) -> Propose {
     }
 }
 
+pub(super) fn create(path: &str) -> Propose {
+    proposal_of(testing::create(path))
+}
+
 fn allocate(path: &str) -> Propose {
-    Propose {
-        op: testing::allocate(path, 1, None),
-        ..create(path)
-    }
+    proposal_of(testing::allocate(path, 1, None))
 }
 
 fn created(inode: u64) -> Applied {
@@ -323,10 +324,7 @@ async fn commands_that_wait_together_share_a_log_entry() {
 #[actix::test]
 async fn a_log_entry_ends_with_a_snapshot_so_that_a_backup_has_the_state_at_that_moment() {
     let mut fixture = fixture(ReadMode::Linearizable);
-    let snapshot = Propose {
-        op: snapshot_of("moment", Stamp::PRESENT),
-        ..create("/")
-    };
+    let snapshot = proposal_of(snapshot_of("moment", Stamp::PRESENT));
     let _answers = [create("/a"), snapshot, create("/b")].map(|propose| fixture.propose(propose));
     fixture.node.send(GetStatus).await.unwrap();
     fixture.lead(1).await;
@@ -533,10 +531,7 @@ async fn the_small_files_of_a_request_go_to_the_same_data_servers() {
                 other => panic!("{other:?}"),
             });
         let ops = ops.collect();
-        let _answer = fixture.propose(Propose {
-            op: Op::Group(Group { ops, atomic: false }),
-            ..create("/f")
-        });
+        let _answer = fixture.propose(proposal_of(Op::Group(Group { ops, atomic: false })));
         let write = next_write(&mut fixture).await;
         let ops = write.commands[0].op.client_ops().iter();
         let servers = ops.map(|op| match op {
@@ -588,10 +583,7 @@ async fn a_command_that_some_member_cannot_read_is_refused() {
     let mut fixture = fixture(ReadMode::Linearizable);
     fixture.lead(1).await;
     let new = UpkeepOp::RaiseFormat { format: FORMAT };
-    let refused = fixture.propose(Propose {
-        op: new.into(),
-        ..create("/a")
-    });
+    let refused = fixture.propose(proposal_of(new.into()));
     let refused = refused.await.unwrap_err().to_string();
     assert!(refused.contains("upgrade the others first"), "{refused}");
     assert!(fixture.writes.try_recv().is_err(), "nothing is changed");

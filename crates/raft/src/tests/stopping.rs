@@ -19,6 +19,11 @@ use crate::state_machine::StateMachine;
 use crate::testing::MemStore;
 use crate::types::{Batch, Node};
 
+fn reason_for_stop(raft: &Raft) -> String {
+    let state = raft.metrics().borrow_watched().running_state.clone();
+    state.unwrap_err().to_string()
+}
+
 #[actix_rt::test]
 async fn a_log_that_cannot_be_written_stops_the_node() {
     let cluster = Cluster::start(1).await;
@@ -43,14 +48,7 @@ async fn a_log_that_cannot_be_written_stops_the_node() {
     // The purge is written. The deletion of the chunk file fails.
     while node.raft.client_write(Batch("more".into())).await.is_ok() {}
     node.metrics("stopped", |m| m.running_state.is_err()).await;
-    let stopped = node
-        .raft
-        .metrics()
-        .borrow_watched()
-        .running_state
-        .clone()
-        .unwrap_err()
-        .to_string();
+    let stopped = reason_for_stop(&node.raft);
     assert!(stopped.contains("raft log"), "{stopped}");
 }
 
@@ -86,12 +84,6 @@ async fn a_stopped_state_machine_stops_the_node() {
         .metrics(|m| m.running_state.is_err(), "stopped")
         .await
         .unwrap();
-    let stopped = raft
-        .metrics()
-        .borrow_watched()
-        .running_state
-        .clone()
-        .unwrap_err()
-        .to_string();
+    let stopped = reason_for_stop(&raft);
     assert!(stopped.contains("ApplyEntries was not answered"), "{stopped}");
 }

@@ -173,7 +173,8 @@ fn no_returned_step_is_refused_and_nobody_is_refused_because_of_room_that_is_onl
                     .into_iter()
                     .for_each(|path: String| drop(rig.ok(remove(&path, false)))),
                 _ => {
-                    let (above, adds) = (&QUOTAS[..=n % 2], room_for(bytes as u64, 1));
+                    let above = &QUOTAS[..=n % 2];
+                    let adds = room_for(bytes as u64, 1);
                     let fits = above
                         .iter()
                         .all(|quota| free(&rig, *quota).0.without(adds).is_some());
