@@ -7,7 +7,7 @@ import os
 import struct
 import threading
 import time
-from errno import EACCES, EIO
+from errno import EACCES, EIO, EPERM
 
 from harness import EVENTUALLY, EXCHANGE, FOR_ALL_USERS, Mount, as_user, check, local, main, need_root, opened, refused, remote
 from harness import ACCESS, USER, acl, rename, repeating, together, until
@@ -143,9 +143,8 @@ def so_does_each_other_change_of_the_content(a, b):
 @check
 def a_former_owner_changes_no_mode(a, b):
     def chmod(path):
-        with as_user(USER), contextlib.suppress(PermissionError):
-            for _ in range(20):
-                path.chmod(0o4755)
+        for _ in range(20):
+            may_chmod(path)
 
     for n in range(2 * ROUNDS):
         (b / str(n)).touch()
@@ -154,28 +153,45 @@ def a_former_owner_changes_no_mode(a, b):
         assert (b / str(n)).stat().st_mode & 0o4000 == 0
 
 
+def may_chmod(path):
+    with as_user(USER), contextlib.suppress(PermissionError):
+        path.chmod(0o4755)
+        return True
+    return False
+
+
 @check
-def beside_writes_a_chmod_or_chown_binds_a_mount_that_was_moved(a, b):
+def beside_writes_a_chmod_or_chown_binds_each_mount(a, b):
     f = b / "f"
     grants = [lambda: f.chmod(0o666), lambda: os.chown(f, USER, 0), lambda: os.chown(f, 0, USER)]
-    grants.append(lambda: os.setxattr(f, ACCESS, acl(6, 6, 0, user=6, mask=6)))
-    # The second ACL gives the right to a group that USER is not in.
-    for options, closed in itertools.product([[], ["-o", "idmap"]], [acl(6, 6, 0), acl(6, 6, 0, member=6, mask=6)]):
-        old, new = local(), local()
+    b.chmod(0o1777)
+    for is_moved, options in itertools.product([False, True], [[], ["-o", "idmap"]]):
+        old = local()
+        new = local() if is_moved else old
         (old / "mount").mkdir()
         with Mount(*FOR_ALL_USERS, *options, remote(a), at=old / "mount"), contextlib.ExitStack() as stack:
             old.rename(new)
             stack.callback(new.rename, old)
             path = new / "mount/f"
             with opened(path, os.O_WRONLY | os.O_CREAT) as file, repeating(*[lambda: os.write(file, b"x")] * 2):
-                for grant in grants * 2:
+                # The second ACL gives the right to a group that USER is not in.
+                for grant, closed in itertools.product(grants, [acl(6, 6, 0), acl(6, 6, 0, member=6, mask=6)]):
+                    os.setxattr(f, ACCESS, acl(6, 6, 0))
                     grant()
-                    until("access", as_user(USER)(functools.partial(os.access, path, os.W_OK, effective_ids=True)))
-                    os.close(as_user(USER)(os.open)(path, os.O_RDWR))
+                    until("access", functools.partial(as_user(USER)(os.access), path, os.W_OK, effective_ids=True))
+                    if not (is_moved and options):
+                        os.close(as_user(USER)(os.open)(path, os.O_RDWR))
                     os.chown(f, 0, 0)
                     os.setxattr(f, ACCESS, closed)
-                    refused(EACCES, as_user(USER)(os.open), path, os.O_RDONLY)
-                    refused(EACCES, as_user(USER)(os.truncate), path, 0)
+                    with as_user(USER):
+                        refused(EPERM, os.chmod, path, 0o666)
+                        refused(EPERM, os.utime, path, (1, 1))
+                        refused(EPERM, os.unlink, path)
+                        refused(EACCES, os.open, path, os.O_RDONLY)
+                        refused(EACCES, os.truncate, path, 0)
+                if not is_moved:
+                    os.chown(f, USER, 0)
+                    until("the new owner may chmod", functools.partial(may_chmod, path))
 
 
 main(*FOR_ALL_USERS)

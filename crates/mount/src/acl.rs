@@ -4,7 +4,6 @@
 //! Invariant: the ACL entries for the owner, the mask and "other" are always derived from the file's mode, regardless
 //! of the stored values. So changing the mode through any interface also changes the ACL.
 
-use fuser::FileAttr;
 pub(crate) use minfs_client::proto::modes::ACCESS_ACL as ACCESS;
 use minfs_client::{Kind, Node};
 
@@ -92,39 +91,6 @@ impl Acl {
         }
         self
     }
-}
-
-/// Returns whether the account `uid` has the permission bits `wanted` on `node`, whose mode and owners the mount shows
-/// as `attr`. As in acl(5), only the first class of entries that matches the account counts.
-pub(crate) fn allows(
-    node: &Node,
-    attr: &FileAttr,
-    uid: u32,
-    is_member: impl Fn(u32) -> bool,
-    wanted: u8,
-) -> bool {
-    let plain = || Acl {
-        entries: [OWNER, OWNING_GROUP, OTHERS]
-            .map(|tag| [tag, 0, 0, 0, 0, 0, 0, 0])
-            .to_vec(),
-        classes: [0, 1, 2],
-    };
-    let acl = Acl::of(node, ACCESS)
-        .unwrap_or_else(plain)
-        .with_mode(attr.perm.into());
-    let mask = acl.entries[acl.classes[1]][2];
-    let matching = |&[tag, _, bits, _, a, b, c, d]: &[u8; 8]| match (tag, u32::from_le_bytes([a, b, c, d])) {
-        (OWNER, _) if uid == attr.uid => Some((OWNER, bits)),
-        (USER, id) if uid == id => Some((USER, bits & mask)),
-        (OWNING_GROUP, _) if is_member(attr.gid) => Some((GROUP, bits & mask)),
-        (GROUP, id) if is_member(id) => Some((GROUP, bits & mask)),
-        (OTHERS, _) => Some((OTHERS, bits)),
-        _ => None,
-    };
-    let matches: Vec<_> = acl.entries.iter().filter_map(matching).collect();
-    matches
-        .iter()
-        .any(|(class, bits)| *class == matches[0].0 && bits & wanted == wanted)
 }
 
 /// Applies the default ACL of `directory` to the new `node`. If the directory has no default ACL, applies `umask`

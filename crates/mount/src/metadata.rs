@@ -69,11 +69,10 @@ impl Fs {
     ) -> Result<(FileAttr, Option<Resizing>)> {
         let size = changes.size;
         let open = handle.and_then(|handle| self.open_files.get(handle.0).ok());
-        let ids = by.uid.zip(by.gid).filter(|_| !by.may_be_mapped);
         match (open, size) {
             (Some(open), Some(_)) => open.check_edit()?,
             (Some(open), None) => open.check()?,
-            (None, Some(_)) => self.check_mode(number, by.pid, ids, 0o2)?,
+            (None, Some(_)) => self.check_mode(number, || by, 0o2)?,
             (None, None) => (),
         }
         let truncated = size.map(|_| self.file(number)).transpose()?;
@@ -112,8 +111,11 @@ impl Fs {
         let AttributeChange { mode, uid, gid, .. } = changes.attributes;
         let seen = self.inodes().get(number).map(|inode| u32::from(inode.attr.perm));
         // Let the servers verify the owner, unless the change only clears the setuid bit, which any writer may do.
+        let is_chosen = |time| matches!(time, Some(TimeOrNow::SpecificTime(_)));
         if uid.or(gid).is_some() || mode.is_some() && mode != seen.map(without_setuid) {
             changes.expected.owner = by.expected_owner(self, number)?;
+        } else if is_chosen(changes.atime) || is_chosen(changes.mtime) {
+            by.expected_owner(self, number)?;
         }
         // On `chown` and truncation, the kernel adds its cached mode without the setuid bit. That mode may be stale, so
         // derive the new mode from the current one.

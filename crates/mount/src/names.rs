@@ -284,7 +284,7 @@ impl Fs {
         is_directory: bool,
     ) -> Result<()> {
         let seen = self.inodes().at(&place);
-        let is_sticky = self.is_sticky(place.parent).await?;
+        let is_sticky = self.is_sticky(&place).await?;
         let expected = Expected {
             is_directory: Some(is_directory),
             inode: seen.filter(|_| is_sticky),
@@ -400,16 +400,20 @@ impl Fs {
         Ok(())
     }
 
-    /// Returns whether `directory` has the sticky bit. In such a directory, the kernel's permission check depends on
-    /// who owns the file.
-    async fn is_sticky(&self, directory: u64) -> Result<bool> {
+    /// Returns whether the directory of `place` has the sticky bit. In such a directory, the kernel's permission check
+    /// depends on who owns the file, so this fails if the kernel may have used a former owner.
+    async fn is_sticky(&self, place: &ChildName) -> Result<bool> {
+        let directory = place.parent;
         // The stored attributes are fresh, because the kernel has just requested them for its permission check.
         let known = self.inodes().get(directory).map(|inode| inode.attr);
         let attr = match known {
             Some(attr) => attr,
             None => attr_of(directory, &self.stat(&self.present(directory)?).await?),
         };
-        Ok(attr.perm & STICKY != 0)
+        let is_sticky = attr.perm & STICKY != 0;
+        let file = self.inodes().at(place).filter(|_| is_sticky);
+        file.map_or(Ok(()), |file| self.check_owner(file))?;
+        Ok(is_sticky)
     }
 
     /// Returns the preconditions that the servers must verify for the kernel's permission checks of a rename to remain
@@ -420,10 +424,7 @@ impl Fs {
         to: &ChildName,
         replace: Replace,
     ) -> Result<Expected> {
-        let sticky = (
-            self.is_sticky(from.parent).await?,
-            self.is_sticky(to.parent).await?,
-        );
+        let sticky = (self.is_sticky(from).await?, self.is_sticky(to).await?);
         let mut inodes = self.inodes();
         let (moved, replaced) = (inodes.at(from), inodes.at(to));
         let is_directory = moved

@@ -52,12 +52,9 @@ pub(crate) fn this_thread() -> u32 {
 /// The mount option that allows id-mapped bind mounts, which Kubernetes pods in user namespaces need.
 pub(crate) const ID_MAPPING: &str = "idmap";
 
-/// A uid and a gid.
-pub(crate) type Account = (u32, u32);
-
 /// Returns a thread's file system uid and gid, or `None` if the thread is not visible in `/proc`. They tell accounts
 /// apart, but an id-mapped mount may give the thread other ids in the file system.
-pub(crate) fn account_of(thread: u32) -> Option<Account> {
+pub(crate) fn account_of(thread: u32) -> Option<(u32, u32)> {
     // Read `status` instead of using the owner of `/proc/PID`, which remains root for a daemon that has dropped its
     // privileges.
     let status = read_to_string(format!("/proc/{thread}/status")).ok()?;

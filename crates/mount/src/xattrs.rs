@@ -16,7 +16,7 @@ use crate::file::File;
 use crate::fs::Fs;
 use crate::inodes::ROOT;
 use crate::metadata::Changes;
-use crate::processes::{has_group, is_capable};
+use crate::processes::{account_of, has_group, is_capable};
 
 /// The SELinux label attribute. `ls -l` requests it for every file, until it gets `EOPNOTSUPP` once.
 const LABEL: &str = "security.selinux";
@@ -36,19 +36,25 @@ pub(crate) struct Setter {
 }
 
 impl Setter {
+    /// `ids` are the uid and gid in the kernel's request. A mount that allows id-mapping gets none, and reads `/proc`.
+    pub(crate) fn new(pid: u32, ids: Option<(u32, u32)>) -> Setter {
+        let (uid, gid) = ids.or_else(|| account_of(pid)).unzip();
+        Setter {
+            pid,
+            uid,
+            gid,
+            may_be_mapped: ids.is_none(),
+        }
+    }
+
     /// Returns the owner that the file must still have when a change of its mode, group or ACL is applied, or `None` if
     /// the owner does not matter.
     pub(crate) fn expected_owner(self, fs: &Fs, number: u64) -> Result<Option<u32>> {
         let seen = fs.inodes().get(number).map(|inode| inode.attr);
         match seen.filter(|_| self.uid != Some(0) && !fs.owners.is_personal()) {
+            Some(seen) if self.may_be_mapped => fs.check_owner(number).map(|()| Some(seen.uid)),
             // The caller does not own the file, so the kernel must have allowed the change based on a stale owner.
-            Some(seen)
-                if !self.may_be_mapped
-                    && self.uid.is_some_and(|uid| uid != fs.shown(seen).uid)
-                    && !is_capable(self.pid) =>
-            {
-                Err(Errno::EPERM)
-            }
+            Some(seen) if self.uid != Some(fs.shown(seen).uid) && !is_capable(self.pid) => Err(Errno::EPERM),
             seen => Ok(seen.map(|seen| seen.uid)),
         }
     }

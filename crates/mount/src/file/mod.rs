@@ -236,6 +236,10 @@ impl State {
         access_of(&attr_of(0, &self.node))
     }
 
+    fn has_new_owner(&self) -> bool {
+        self.node.inode != 0 && self.kernel.owner != self.node.uid
+    }
+
     /// Returns whether the kernel may have a larger size, or an old mode or owner. No notification can correct those.
     fn needs_probe(&self) -> bool {
         self.has_shrunk() || self.kernel.access != Some(self.access())
@@ -274,6 +278,7 @@ impl File {
         if !is_known {
             self.refresh(fs, Duration::ZERO).await?;
         }
+        self.show_owner(fs).await;
         Ok(self.show(fs, RefreshReason::Entry).await)
     }
 

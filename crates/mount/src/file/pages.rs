@@ -60,6 +60,8 @@ pub(super) struct KernelView {
     pub access: Option<Access>,
     /// Whether `access` is only assumed, because the mount cannot probe its files.
     pub doubts_access: bool,
+    /// The last owner that the kernel has certainly adopted.
+    pub owner: u32,
     /// The thread that is storing a byte.
     pub store: Option<u32>,
 }
@@ -108,6 +110,7 @@ impl KernelView {
             size,
             ceiling,
             access: Some(access),
+            owner: access.1,
             has_read: pages != Pages::None,
             ..Self::default()
         }

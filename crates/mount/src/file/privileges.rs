@@ -13,7 +13,8 @@ use crate::acl;
 use crate::errno::Result;
 use crate::fs::Fs;
 use crate::metadata::Changes;
-use crate::processes::{Account, account_of, has_group};
+use crate::processes::has_group;
+use crate::xattrs::Setter;
 
 impl File {
     /// Returns whether a write would have to remove any privileges from the file. `clears_setuid` is true for an
@@ -46,24 +47,37 @@ fn without_privileges(node: &Node, clears_setuid: bool) -> Option<Changes> {
 
 impl Fs {
     /// Repeats the kernel's check of the permission bits `wanted`, if the kernel may have used an old mode or owner.
-    /// `ids` are the caller's uid and gid, which the kernel omits if an id-mapped mount may have changed them. The caller
-    /// then needs the rights that its account has without that mapping.
-    pub(crate) fn check_mode(&self, number: u64, pid: u32, ids: Option<Account>, wanted: u8) -> Result<()> {
-        let Some(file) = self.open_file(number) else {
+    /// The check is stricter than the kernel's if an ACL or an id mapping may apply.
+    pub(crate) fn check_mode(&self, number: u64, by: impl FnOnce() -> Setter, wanted: u16) -> Result<()> {
+        let Some(file) = self
+            .open_file(number)
+            .filter(|file| file.state().kernel.doubts_access)
+        else {
             return Ok(());
         };
+        let by = by();
         let state = file.state();
-        // A mere race with a `chmod` is no reason to ignore the mapping.
-        let has_changed = ids.is_some() && state.kernel.access != Some(state.access());
-        if !state.kernel.doubts_access && !has_changed || state.node.inode == 0 {
-            return Ok(());
-        }
-        let (uid, gid) = ids.or_else(|| account_of(pid)).unwrap_or((u32::MAX, u32::MAX));
         let attr = self.shown(state.attr(number));
-        let is_member = |group| group == gid || has_group(pid, group);
-        if uid != 0 && !acl::allows(&state.node, &attr, uid, is_member, wanted) {
+        let [owner, group, others] = [6, 3, 0].map(|shift| attr.perm >> shift);
+        let granted = match by.uid {
+            Some(0) => wanted,
+            Some(uid) if uid == attr.uid && !by.may_be_mapped => owner,
+            _ if state.node.extended.contains_key(acl::ACCESS) => 0,
+            _ if by.may_be_mapped => owner & group & others,
+            _ if by.gid == Some(attr.gid) || has_group(by.pid, attr.gid) => group,
+            _ => others,
+        };
+        if granted & wanted != wanted {
             return Err(Errno::EACCES);
         }
         Ok(())
+    }
+
+    /// Refuses a call that the kernel may have allowed because the caller used to own the file.
+    pub(crate) fn check_owner(&self, number: u64) -> Result<()> {
+        match self.open_file(number) {
+            Some(file) if file.state().has_new_owner() && !self.owners.is_personal() => Err(Errno::EPERM),
+            _ => Ok(()),
+        }
     }
 }

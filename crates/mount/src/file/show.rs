@@ -106,6 +106,14 @@ impl File {
         Ok(self.show(fs, occasion).await)
     }
 
+    /// Makes the kernel adopt a new owner, because it requests no attributes before it checks who may `chmod` a file.
+    /// The wait is short: the program that looks the file up may have locked the mount's root, which a probe needs.
+    pub(super) async fn show_owner(self: &Arc<Self>, fs: &Arc<Fs>) {
+        if self.state().has_new_owner() {
+            let _ = timeout(FOLLOW, self.correct_kernel(fs, true)).await;
+        }
+    }
+
     /// Returns whether a call is changing the file, or has just changed it. Such calls hold the inode's lock, so the
     /// program that requests the attributes is probably not holding it.
     fn is_written(&self) -> bool {
@@ -158,6 +166,7 @@ impl File {
                 state.kernel.measured(probe.size()?, epoch);
                 if probe.access()? == access_of(&fs.shown(state.attr(self.number))) {
                     state.kernel.access = Some(state.access());
+                    state.kernel.owner = state.node.uid;
                 }
                 if !state.needs_probe() {
                     return Some(Correction::Confirmed(guard));
@@ -325,6 +334,7 @@ impl File {
             let mut attr = state.attr(self.number);
             attr.size = attr.size.min(size.unwrap_or(state.kernel.size));
             state.kernel.access = Some(access_of(&attr));
+            state.kernel.owner = attr.uid;
             state.kernel.reply(Call::Setattr, attr.size, pid);
             (attr, state.kernel.store)
         };
@@ -355,8 +365,8 @@ impl File {
             };
             state.shown_at = began;
             let size = state.size();
-            if state.kernel.shows(size) && fs.leases.version(state.address.inode) == Some(state.node.version)
-            {
+            let is_current = fs.leases.version(state.address.inode) == Some(state.node.version);
+            if is_current && state.kernel.shows(size) && !state.has_new_owner() {
                 return;
             }
             following
@@ -368,6 +378,7 @@ impl File {
             // Skip the update if a kernel request arrived in the meantime. That request does the update itself, and a
             // notification would make the kernel ignore its reply.
             if file.glance(&fs).await.is_ok() && file.state().shown_at == began {
+                file.show_owner(&fs).await;
                 file.show(&fs, RefreshReason::Other).await;
             }
         });

@@ -36,7 +36,6 @@ use crate::file::{END, RefreshReason, has};
 use crate::inodes::ChildName;
 use crate::metadata::Changes;
 use crate::names::new_node;
-use crate::processes::{Account, account_of};
 use crate::requests::{Call, FLUSH, Requests};
 use crate::xattrs::{ALL_STORED, Setter};
 
@@ -61,23 +60,11 @@ fn lock_of(owner: LockOwner, start: u64, end: u64, kind: i32, pid: u32) -> Lock 
 }
 
 fn setter(req: &Request) -> Setter {
-    let (pid, (uid, gid)) = (req.pid(), account(req).unzip());
-    Setter {
-        pid,
-        uid,
-        gid,
-        may_be_mapped: req.uid().is_none(),
-    }
-}
-
-/// Returns the caller's uid and gid. On a mount that allows id-mapping, the kernel omits them from requests, so they
-/// are read from `/proc`.
-fn account(req: &Request) -> Option<Account> {
-    req.uid().zip(req.gid()).or_else(|| account_of(req.pid()))
+    Setter::new(req.pid(), req.uid().zip(req.gid()))
 }
 
 fn uid_of(req: &Request) -> Option<u32> {
-    Some(account(req)?.0)
+    setter(req).uid
 }
 
 async fn attributes_of(call: Call, ino: INodeNo, fh: Option<FileHandle>) -> Result<FileAttr, Errno> {
@@ -386,7 +373,7 @@ impl Filesystem for Requests {
             OpenAccMode::O_RDWR => 0o6,
         };
         let work = |call: Call| async move {
-            call.fs.check_mode(ino.0, call.pid, ids, wanted)?;
+            call.fs.check_mode(ino.0, || Setter::new(call.pid, ids), wanted)?;
             call.fs.open(call.pid, ino.0, flags.0).await
         };
         self.serve(("open", req), reply, work, move |reply, handle| {
