@@ -267,8 +267,8 @@ fn start_scheduler(
         keep_past: config.history.keep,
         min_free: config.history.min_free,
         // A backup has no settings, and the lost site may have had a lower value or larger disks.
-        min_free_after_restore: if config.history.min_free == History::default().min_free {
-            0.01
+        min_free_after_restore: if config.history.min_free <= History::default().min_free {
+            config.history.min_free.min(0.01)
         } else {
             config.history.min_free
         },

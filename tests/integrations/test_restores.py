@@ -107,17 +107,21 @@ class Restores(unittest.TestCase):
         site.kill()
         site.data, site.more = disk / "data", ["--restore", place]
         site.start()
-        site.kill()
-        site.more = []
-        site.start()
-        self.assertIn(b"history may expire early", site.minfs("cluster"))
-        site.minfs("fsck", "--deep")
-        self.assertIn(b"deleted", site.minfs("log", "/gone"))
-        site.kill()
-        with open(site.data / "config.yaml", "a") as settings:
-            settings.write("history: { min_free: 0.2 }\n")
-        site.start()
-        servers.until("the operator's value holds", lambda: b"nor the history" in site.attempt("log", "/gone").stderr)
+        site.more, config = [], site.data / "config.yaml"
+        defaults = config.read_text()
+
+        def restart(settings):
+            site.kill()
+            config.write_text(defaults + settings)
+            site.start()
+
+        for settings in ("", "history: { min_free: 0.149 }\n"):
+            restart(settings)
+            self.assertIn(b"history may expire early", site.minfs("cluster"))
+            site.minfs("fsck", "--deep")
+            self.assertIn(b"deleted", site.minfs("log", "/gone"))
+        restart("history: { min_free: 0.2 }\n")
+        servers.until("a raised value holds", lambda: b"nor the history" in site.attempt("log", "/gone").stderr)
 
     def test_the_acl_of_a_bucket_survives_a_rename_and_a_restore_but_no_copy(self):
         site = self.start("--bucket", "first")
