@@ -77,14 +77,19 @@ struct Site {
 }
 
 impl Site {
-    fn new(all: &[Rule]) -> Site {
+    fn in_format(format: u32) -> Site {
         let dir = tempfile::tempdir().unwrap();
         let mut site = Site {
             storage: open(dir.path()),
             dir,
             now: 1000,
         };
-        site.run(UpkeepOp::RaiseFormat { format: 16 }).unwrap();
+        site.run(UpkeepOp::RaiseFormat { format }).unwrap();
+        site
+    }
+
+    fn new(all: &[Rule]) -> Site {
+        let mut site = Site::in_format(16);
         site.add("team", Vec::new(), &["/team"]);
         site.run(UpkeepOp::RaiseFormat { format: FORMAT }).unwrap();
         site.set(all);
@@ -502,13 +507,7 @@ fn the_work_of_a_sign_in_and_of_a_new_key_does_not_grow_with_the_people() {
 
 #[test]
 fn the_indexes_find_what_an_older_format_has_stored() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut site = Site {
-        storage: open(dir.path()),
-        dir,
-        now: 1000,
-    };
-    site.run(UpkeepOp::RaiseFormat { format: 10 }).unwrap();
+    let mut site = Site::in_format(10);
     // In this format, two users can have a key with the same id.
     for name in ["bert", "anna"] {
         site.now += 1;

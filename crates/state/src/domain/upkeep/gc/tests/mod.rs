@@ -79,9 +79,13 @@ impl Leader {
         }
     }
 
+    fn begin<'c>(&'c mut self, replica_map: &'c ReplicaMap, now: Now) -> Gc<'c> {
+        Gc::new(replica_map, self.settings, now, &mut self.orphans, &self.allowed)
+    }
+
     fn pass(&mut self, now: Now, servers: &[ReportedServer], named: Vec<Named>) -> GcPlan {
         let replica_map = ReplicaMap::new(servers.to_vec());
-        let mut gc = Gc::new(&replica_map, self.settings, now, &mut self.orphans, &self.allowed);
+        let mut gc = self.begin(&replica_map, now);
         gc.check(&NamedSlice {
             named,
             next_block: 1_000,
@@ -236,13 +240,7 @@ fn a_garbage_record_in_several_slices_is_released_as_a_whole() {
     ];
     for (reported, moved, released) in parts {
         let (replica_map, mut leader) = (replica_map(reported), Leader::new());
-        let mut gc = Gc::new(
-            &replica_map,
-            SETTINGS,
-            now(),
-            &mut leader.orphans,
-            &leader.allowed,
-        );
+        let mut gc = leader.begin(&replica_map, now());
         for (blocks, next) in [
             (5..7, Some(BlockId(7))),
             (7..10, Some(BlockId(10))),
@@ -265,13 +263,7 @@ fn a_garbage_record_in_several_slices_is_released_as_a_whole() {
     }
     // A record whose beginning was not in this pass.
     let (replica_map, mut leader) = (replica_map(&[]), Leader::new());
-    let mut gc = Gc::new(
-        &replica_map,
-        SETTINGS,
-        now(),
-        &mut leader.orphans,
-        &leader.allowed,
-    );
+    let mut gc = leader.begin(&replica_map, now());
     gc.check(&NamedSlice {
         named: vec![entry(8..11, &[])],
         next_block: 1_000,
