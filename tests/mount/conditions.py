@@ -153,6 +153,24 @@ def a_former_owner_changes_no_mode(a, b):
         assert (b / str(n)).stat().st_mode & 0o4000 == 0
 
 
+@check
+def a_former_owner_changes_nothing_without_a_lookup(a, b):
+    for options in ([], ["-o", "idmap"]):
+        with Mount(*FOR_ALL_USERS, *options, remote(a)) as mount, opened(mount.path / "f") as file:
+            for ours, theirs in [(mount.path, b), (file, b / "f")]:
+                os.chown(ours, USER, USER)
+                os.chmod(ours, 0o777)
+                os.fsync(file)
+                os.chown(theirs, 0, 0)
+                theirs.chmod(0o700)
+                with as_user(USER):
+                    refused(EPERM, os.chmod, ours, 0o775)
+                    refused(EPERM, os.utime, ours, (1, 1))
+                    with contextlib.suppress(PermissionError):
+                        os.chmod(ours, 0o777)
+                assert theirs.stat().st_mode & 0o777 == 0o700
+
+
 def may_chmod(path):
     with as_user(USER), contextlib.suppress(PermissionError):
         path.chmod(0o4755)

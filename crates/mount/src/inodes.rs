@@ -141,6 +141,8 @@ pub(crate) struct Inode {
 
 #[derive(Debug, Default)]
 pub(crate) struct Inodes {
+    /// The attributes that the kernel has last got for the root, which has no entry in the table.
+    pub(crate) root: Option<FileAttr>,
     by_number: HashMap<u64, Inode>,
     by_place: HashMap<ChildName, u64>,
     forgotten: Forgotten,
@@ -161,6 +163,12 @@ impl Inodes {
 
     pub(crate) fn get(&mut self, number: u64) -> Option<&mut Inode> {
         self.by_number.get_mut(&number)
+    }
+
+    /// Returns the attributes that the kernel has last got, on which its permission checks rest.
+    pub(crate) fn attr(&mut self, number: u64) -> Option<FileAttr> {
+        let root = self.root.filter(|_| number == ROOT);
+        root.or_else(|| Some(self.get(number)?.attr))
     }
 
     pub(crate) fn at(&self, place: &ChildName) -> Option<u64> {

@@ -14,7 +14,7 @@ use crate::attributes::{attr_of, cluster_time, now};
 use crate::errno::{Result, gone};
 use crate::file::{RefreshReason, Resizing};
 use crate::fs::Fs;
-use crate::inodes::InodeKind;
+use crate::inodes::{InodeKind, ROOT};
 use crate::leases::Effect;
 use crate::xattrs::Setter;
 
@@ -42,6 +42,9 @@ impl Fs {
             },
             (None, InodeKind::Past(_) | InodeKind::Link(_)) => Ok(None),
         };
+        if let (ROOT, Ok(Some(attr))) = (number, attr) {
+            self.inodes().root = Some(attr);
+        }
         match (attr, self.inodes().get(number)) {
             (Ok(Some(attr)), Some(inode)) => {
                 inode.attr = attr;
@@ -101,43 +104,43 @@ impl Fs {
         mut changes: Changes,
     ) -> Result<()> {
         self.owners.keep_stored(number, &mut changes.attributes);
-        let (pid, size) = (by.pid, changes.size);
-        let only_truncates = changes.size.is_some()
-            && changes.attributes == AttributeChange::default()
-            && matches!(
-                (changes.atime, changes.mtime),
-                (None, None | Some(TimeOrNow::Now))
-            );
         let AttributeChange { mode, uid, gid, .. } = changes.attributes;
-        let seen = self.inodes().get(number).map(|inode| u32::from(inode.attr.perm));
-        // Let the servers verify the owner, unless the change only clears the setuid bit, which any writer may do.
         let is_chosen = |time| matches!(time, Some(TimeOrNow::SpecificTime(_)));
-        if uid.or(gid).is_some() || mode.is_some() && mode != seen.map(without_setuid) {
-            changes.expected.owner = by.expected_owner(self, number)?;
-        } else if is_chosen(changes.atime) || is_chosen(changes.mtime) {
-            by.expected_owner(self, number)?;
+        let chooses_time = is_chosen(changes.atime) || is_chosen(changes.mtime);
+        let sets_time = chooses_time || changes.atime.is_some();
+        if changes.size.is_some() && changes.attributes == AttributeChange::default() && !sets_time {
+            return Ok(());
         }
-        // On `chown` and truncation, the kernel adds its cached mode without the setuid bit. That mode may be stale, so
-        // derive the new mode from the current one.
-        if (uid.or(gid).is_some() || size.is_some())
-            && mode.is_some()
-            && mode == seen.map(without_setuid)
-            && mode != seen
-        {
-            let change = |node: &Node| {
-                let mut changes = changes.clone();
-                changes.attributes.mode = Some(without_setuid(node.mode));
-                Some(changes)
+        let seen = self.inodes().attr(number).map(|attr| u32::from(attr.perm));
+        let may_clear_setuid = mode.is_some() && mode == seen.map(without_setuid);
+        let is_chown = uid.or(gid).is_some();
+        if is_chown || chooses_time {
+            changes.expected.owner = by.expected_owner(self, number)?;
+        }
+        // On `chown` and truncation, the kernel adds its cached mode without the setuid bit. That is no `chmod`.
+        if !(may_clear_setuid && mode != seen && (is_chown || changes.size.is_some())) {
+            let mut as_given = changes.clone();
+            let set = async {
+                if mode.is_some() {
+                    as_given.expected.owner = by.expected_owner(self, number)?;
+                }
+                self.set_inode(by.pid, number, as_given).await
             };
-            self.set_inode_from(pid, number, change).await?;
-        } else if !only_truncates {
-            match self.set_inode(pid, number, changes).await {
+            match set.await {
+                // Any writer may clear the setuid bit.
+                Err(Errno::ENODATA | Errno::EPERM) if may_clear_setuid => (),
                 // A failed precondition means that another client has changed the file's owner.
                 Err(Errno::ENODATA) => return Err(Errno::EPERM),
-                set => set?,
+                set => return set,
             }
         }
-        Ok(())
+        // The kernel's mode may be stale, so derive the new mode from the current one.
+        let change = |node: &Node| {
+            let mut changes = changes.clone();
+            changes.attributes.mode = Some(without_setuid(node.mode));
+            Some(changes)
+        };
+        self.set_inode_from(by.pid, number, change).await
     }
 
     /// Returns an inode's current attributes. They are empty for the virtual `.past` directory and its links.

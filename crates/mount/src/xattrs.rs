@@ -50,7 +50,7 @@ impl Setter {
     /// Returns the owner that the file must still have when a change of its mode, group or ACL is applied, or `None` if
     /// the owner does not matter.
     pub(crate) fn expected_owner(self, fs: &Fs, number: u64) -> Result<Option<u32>> {
-        let seen = fs.inodes().get(number).map(|inode| inode.attr);
+        let seen = fs.inodes().attr(number);
         match seen.filter(|_| self.uid != Some(0) && !fs.owners.is_personal()) {
             Some(seen) if self.may_be_mapped => fs.check_owner(number).map(|()| Some(seen.uid)),
             // The caller does not own the file, so the kernel must have allowed the change based on a stale owner.

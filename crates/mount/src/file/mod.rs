@@ -212,8 +212,13 @@ impl State {
         if node.version != self.node.version {
             self.forget_content();
         }
-        self.node = node.clone();
+        self.set_node(node.clone());
         self.as_of = Some(asked);
+    }
+
+    fn set_node(&mut self, node: Node) {
+        self.kernel.doubts_owner |= node.uid != self.node.uid;
+        self.node = node;
     }
 
     fn forget_content(&mut self) {
@@ -234,10 +239,6 @@ impl State {
 
     fn access(&self) -> Access {
         access_of(&attr_of(0, &self.node))
-    }
-
-    fn has_new_owner(&self) -> bool {
-        self.node.inode != 0 && self.kernel.owner != self.node.uid
     }
 
     /// Returns whether the kernel may have a larger size, or an old mode or owner. No notification can correct those.
@@ -380,6 +381,7 @@ impl Fs {
             address,
             node: Node {
                 version: pages.unwrap_or(0),
+                uid: attr.uid,
                 ..Node::default()
             },
             as_of: None,
@@ -465,7 +467,7 @@ impl Fs {
         if state.as_of.is_none() {
             match self.leases.node(&state.address) {
                 Some(cached) => state.accept(&cached, Instant::now()),
-                None => state.node = node,
+                None => state.set_node(node),
             }
         }
         drop(state);

@@ -60,8 +60,8 @@ pub(super) struct KernelView {
     pub access: Option<Access>,
     /// Whether `access` is only assumed, because the mount cannot probe its files.
     pub doubts_access: bool,
-    /// The last owner that the kernel has certainly adopted.
-    pub owner: u32,
+    /// Whether the owner has changed since the kernel has last certainly adopted it.
+    pub doubts_owner: bool,
     /// The thread that is storing a byte.
     pub store: Option<u32>,
 }
@@ -110,7 +110,6 @@ impl KernelView {
             size,
             ceiling,
             access: Some(access),
-            owner: access.1,
             has_read: pages != Pages::None,
             ..Self::default()
         }

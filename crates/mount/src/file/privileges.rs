@@ -76,7 +76,7 @@ impl Fs {
     /// Refuses a call that the kernel may have allowed because the caller used to own the file.
     pub(crate) fn check_owner(&self, number: u64) -> Result<()> {
         match self.open_file(number) {
-            Some(file) if file.state().has_new_owner() && !self.owners.is_personal() => Err(Errno::EPERM),
+            Some(file) if file.state().kernel.doubts_owner && !self.owners.is_personal() => Err(Errno::EPERM),
             _ => Ok(()),
         }
     }

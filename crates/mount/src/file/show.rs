@@ -109,7 +109,7 @@ impl File {
     /// Makes the kernel adopt a new owner, because it requests no attributes before it checks who may `chmod` a file.
     /// The wait is short: the program that looks the file up may have locked the mount's root, which a probe needs.
     pub(super) async fn show_owner(self: &Arc<Self>, fs: &Arc<Fs>) {
-        if self.state().has_new_owner() {
+        if self.state().kernel.doubts_owner {
             let _ = timeout(FOLLOW, self.correct_kernel(fs, true)).await;
         }
     }
@@ -166,7 +166,7 @@ impl File {
                 state.kernel.measured(probe.size()?, epoch);
                 if probe.access()? == access_of(&fs.shown(state.attr(self.number))) {
                     state.kernel.access = Some(state.access());
-                    state.kernel.owner = state.node.uid;
+                    state.kernel.doubts_owner = false;
                 }
                 if !state.needs_probe() {
                     return Some(Correction::Confirmed(guard));
@@ -334,7 +334,7 @@ impl File {
             let mut attr = state.attr(self.number);
             attr.size = attr.size.min(size.unwrap_or(state.kernel.size));
             state.kernel.access = Some(access_of(&attr));
-            state.kernel.owner = attr.uid;
+            state.kernel.doubts_owner = false;
             state.kernel.reply(Call::Setattr, attr.size, pid);
             (attr, state.kernel.store)
         };
@@ -366,7 +366,7 @@ impl File {
             state.shown_at = began;
             let size = state.size();
             let is_current = fs.leases.version(state.address.inode) == Some(state.node.version);
-            if is_current && state.kernel.shows(size) && !state.has_new_owner() {
+            if is_current && state.kernel.shows(size) && !state.kernel.doubts_owner {
                 return;
             }
             following

@@ -113,7 +113,7 @@ impl State {
         self.known.clear();
         self.known.add(fs, 0, &data);
         locked(&fs.prefetcher).keep(&node, data);
-        self.node = node;
+        self.set_node(node);
         self.as_of = Some(Instant::now());
         self.view = None;
         true
