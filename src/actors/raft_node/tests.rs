@@ -263,18 +263,9 @@ fn paths(commands: &[Command]) -> Vec<String> {
         .collect()
 }
 
-async fn next_write(fixture: &mut Fixture) -> Write {
-    tokio::time::timeout(LONG, fixture.writes.recv())
-        .await
-        .unwrap()
-        .unwrap()
-}
-
-async fn next_forward(fixture: &mut Fixture) -> Forward {
-    tokio::time::timeout(LONG, fixture.forwards.recv())
-        .await
-        .unwrap()
-        .unwrap()
+async fn next<T>(messages: &mut mpsc::UnboundedReceiver<T>) -> T {
+    let message = tokio::time::timeout(LONG, messages.recv()).await;
+    message.unwrap().unwrap()
 }
 
 #[actix::test]
@@ -282,7 +273,7 @@ async fn a_leader_adds_its_time_to_a_command_and_returns_the_outcome() {
     let mut fixture = fixture(ReadMode::Linearizable);
     fixture.lead(1).await;
     let answer = fixture.propose(create("/a"));
-    let write = next_write(&mut fixture).await;
+    let write = next(&mut fixture.writes).await;
     assert_eq!(paths(&write.commands), ["/a"]);
     assert!(
         write.commands[0].time_ms > 1_600_000_000_000,
@@ -306,7 +297,7 @@ async fn commands_that_wait_together_share_a_log_entry() {
     // The proposals wait because there is no leader. Then this node becomes the leader.
     fixture.node.send(GetStatus).await.unwrap();
     fixture.lead(1).await;
-    let write = next_write(&mut fixture).await;
+    let write = next(&mut fixture.writes).await;
     assert_eq!(
         paths(&write.commands),
         ["/a", "/b", "/c"],
@@ -328,13 +319,13 @@ async fn a_log_entry_ends_with_a_snapshot_so_that_a_backup_has_the_state_at_that
     let _answers = [create("/a"), snapshot, create("/b")].map(|propose| fixture.propose(propose));
     fixture.node.send(GetStatus).await.unwrap();
     fixture.lead(1).await;
-    let write = next_write(&mut fixture).await;
+    let write = next(&mut fixture.writes).await;
     assert_eq!(write.commands.len(), 2);
     assert!(write.commands[1].op.creates_snapshot());
     let at = Stamp::default();
     let outcomes = vec![created(2), Ok(Outcome::SnapshotCreated { at })];
     write.result.send(Ok(BatchOutcome(outcomes))).unwrap();
-    assert_eq!(paths(&next_write(&mut fixture).await.commands), ["/b"]);
+    assert_eq!(paths(&next(&mut fixture.writes).await.commands), ["/b"]);
 }
 
 #[actix::test]
@@ -354,7 +345,7 @@ async fn without_a_leader_the_caller_gets_an_error_at_its_deadline_and_nothing_i
     ));
     fixture.lead(1).await;
     fixture.propose(create("/b")).now_or_never();
-    let write = next_write(&mut fixture).await;
+    let write = next(&mut fixture.writes).await;
     assert_eq!(
         paths(&write.commands),
         ["/b"],
@@ -370,7 +361,7 @@ async fn the_outcome_is_unknown_if_a_log_entry_is_not_applied_in_time() {
         deadline: crate::now() + SHORT,
         ..create("/a")
     });
-    let _write = next_write(&mut fixture).await;
+    let _write = next(&mut fixture.writes).await;
     assert!(matches!(answer.await, Err(ProposeError::Unknown(_))));
 }
 
@@ -383,9 +374,9 @@ async fn a_discarded_log_entry_is_written_again_only_with_a_request_id() {
         request_id: Some(id.clone()),
         ..create("/a")
     });
-    let write = next_write(&mut fixture).await;
+    let write = next(&mut fixture.writes).await;
     let without = fixture.propose(create("/b"));
-    let other = next_write(&mut fixture).await;
+    let other = next(&mut fixture.writes).await;
     write
         .result
         .send(Err(WriteError::Unknown("discarded".into())))
@@ -395,7 +386,7 @@ async fn a_discarded_log_entry_is_written_again_only_with_a_request_id() {
         .send(Err(WriteError::Unknown("discarded".into())))
         .unwrap();
     assert_eq!(without.await, Err(ProposeError::Unknown("discarded".into())));
-    let repeat = next_write(&mut fixture).await;
+    let repeat = next(&mut fixture.writes).await;
     assert_eq!(paths(&repeat.commands), ["/a"]);
     assert_eq!(repeat.commands[0].request_id, Some(id));
     assert_eq!(repeat.commands[0].digest, digest(&create("/a").op));
@@ -408,10 +399,10 @@ async fn a_proposal_goes_to_the_new_leader_if_this_node_lost_leadership() {
     let mut fixture = fixture(ReadMode::Linearizable);
     fixture.lead(1).await;
     let answer = fixture.propose(create("/a"));
-    let write = next_write(&mut fixture).await;
+    let write = next(&mut fixture.writes).await;
     write.result.send(Err(WriteError::NotLeader)).unwrap();
     fixture.follow(2, Some("meta-2")).await;
-    let forward = next_forward(&mut fixture).await;
+    let forward = next(&mut fixture.forwards).await;
     assert_eq!(
         (forward.leader.as_str(), paths(&forward.commands)),
         ("meta-2", vec!["/a".to_owned()])
@@ -425,12 +416,12 @@ async fn a_follower_sends_a_proposal_again_to_the_next_leader_with_the_same_requ
     let mut fixture = fixture(ReadMode::Linearizable);
     fixture.follow(1, Some("meta-2")).await;
     let answer = fixture.propose(create("/a"));
-    let first = next_forward(&mut fixture).await;
+    let first = next(&mut fixture.forwards).await;
     let id = first.commands[0].request_id.clone();
     assert!(id.is_some(), "a forwarded proposal can be sent again");
     // The leader fails before it answers, and another node becomes the leader.
     fixture.follow(2, Some("meta-3")).await;
-    let second = next_forward(&mut fixture).await;
+    let second = next(&mut fixture.forwards).await;
     assert_eq!(second.leader, "meta-3");
     assert_eq!(
         second.commands[0].request_id, id,
@@ -449,9 +440,9 @@ async fn the_outcome_is_unknown_if_the_connection_to_the_leader_fails_until_the_
         ..create("/a")
     });
     for _ in 0..2 {
-        drop(next_forward(&mut fixture).await.result);
+        drop(next(&mut fixture.forwards).await.result);
     }
-    let _unanswered = next_forward(&mut fixture).await;
+    let _unanswered = next(&mut fixture.forwards).await;
     assert!(matches!(answer.await, Err(ProposeError::Unknown(_))));
 }
 
@@ -461,7 +452,7 @@ async fn a_follower_returns_the_leaders_refusal() {
     fixture.follow(1, Some("meta-2")).await;
     let answer = fixture.propose(allocate("/a"));
     let refusal = Refusal::from(minfs_proto::refusals::too_few_healthy(3, 2));
-    let forward = next_forward(&mut fixture).await;
+    let forward = next(&mut fixture.forwards).await;
     forward
         .result
         .send(Ok(vec![Err(ProposeError::Refused(refusal.clone()))]))
@@ -506,7 +497,7 @@ async fn the_leader_plans_an_allocation_or_refuses_it() {
     assert!(fixture.writes.try_recv().is_err(), "nothing is changed");
     fixture.state.apply(testing::register_data_server(1)).unwrap();
     let _answer = fixture.propose(allocate("/b"));
-    let write = next_write(&mut fixture).await;
+    let write = next(&mut fixture.writes).await;
     let Op::Client(ClientOp::Allocate { plan: Some(plan), .. }) = &write.commands[0].op else {
         panic!("{:?}", write.commands)
     };
@@ -532,7 +523,7 @@ async fn the_small_files_of_a_request_go_to_the_same_data_servers() {
             });
         let ops = ops.collect();
         let _answer = fixture.propose(proposal_of(Op::Group(Group { ops, atomic: false })));
-        let write = next_write(&mut fixture).await;
+        let write = next(&mut fixture.writes).await;
         let ops = write.commands[0].op.client_ops().iter();
         let servers = ops.map(|op| match op {
             ClientOp::Allocate { plan: Some(plan), .. } => plan.servers[0].0,
@@ -568,7 +559,7 @@ async fn content_is_taken_only_if_enough_data_servers_can_take_it() {
     for (content, servers) in [(&b""[..], None), (b"x", Some(2))] {
         fixture.state.apply(testing::register_data_server(2)).unwrap();
         let _answer = fixture.propose(put(content));
-        let write = next_write(&mut fixture).await;
+        let write = next(&mut fixture.writes).await;
         match &write.commands[0].op {
             Op::Client(ClientOp::Put { plan, .. }) => {
                 assert_eq!(plan.as_ref().map(|plan| plan.servers.len()), servers);
@@ -594,7 +585,7 @@ async fn a_refusal_does_not_claim_that_an_earlier_attempt_changed_nothing() {
     let mut fixture = fixture(ReadMode::Linearizable);
     fixture.follow(1, Some("meta-2")).await;
     let answer = fixture.propose(allocate("/a"));
-    next_forward(&mut fixture)
+    next(&mut fixture.forwards)
         .await
         .result
         .send(Err(PeerError("connection lost".into())))
@@ -614,13 +605,13 @@ async fn a_former_leader_removes_its_placement_before_it_forwards_an_allocation(
     fixture.state.apply(testing::register_data_server(1)).unwrap();
     fixture.lead(1).await;
     let _answer = fixture.propose(allocate("/a"));
-    next_write(&mut fixture)
+    next(&mut fixture.writes)
         .await
         .result
         .send(Err(WriteError::NotLeader))
         .unwrap();
     fixture.follow(2, Some("meta-2")).await;
-    let forward = next_forward(&mut fixture).await;
+    let forward = next(&mut fixture.forwards).await;
     assert!(
         matches!(
             forward.commands[0].op,

@@ -277,20 +277,13 @@ fn changes_of_the_past() -> Vec<(ClientOp, Vec<u8>)> {
 /// The two steps of a write, and their encodings.
 fn writes() -> Vec<(ClientOp, Vec<u8>)> {
     let first = &target_bytes(0x0a, "/a");
-    let allocate = |staged| ClientOp::Allocate {
-        before: 0,
-        target: target("/a"),
-        size: 300,
-        plan: Some(AllocationPlan {
-            block_size: 4,
-            replication: 2,
-            servers: vec![ServerId(9), ServerId(200)],
-            scheme: None,
-        }),
-        staged,
-        wishes: Default::default(),
-        block_checksums: Vec::new(),
+    let replicas = AllocationPlan {
+        block_size: 4,
+        replication: 2,
+        servers: vec![ServerId(9), ServerId(200)],
+        scheme: None,
     };
+    let allocate = |staged| allocation(target("/a"), 300, Some(replicas.clone()), staged);
     // 4 plan { 1 block_size, 2 replication, 3 servers, packed }
     let plan = &nested(0x22, &[b"\x08\x04", b"\x10\x02", b"\x1a\x03\x09\xc8\x01"]);
     let finalize = |staged, condition| ClientOp::Finalize {
@@ -347,20 +340,13 @@ fn writes() -> Vec<(ClientOp, Vec<u8>)> {
 
 /// An allocation of shards, and its encoding.
 fn coded() -> (ClientOp, Vec<u8>) {
-    let allocate = ClientOp::Allocate {
-        before: 0,
-        target: target("/a"),
-        size: 1,
-        plan: Some(AllocationPlan {
-            block_size: 4,
-            replication: 2,
-            servers: [1, 2, 3].map(ServerId).to_vec(),
-            scheme: "2+1".parse().ok(),
-        }),
-        staged: true,
-        wishes: Default::default(),
-        block_checksums: Vec::new(),
+    let shards = AllocationPlan {
+        block_size: 4,
+        replication: 2,
+        servers: [1, 2, 3].map(ServerId).to_vec(),
+        scheme: "2+1".parse().ok(),
     };
+    let allocate = allocation(target("/a"), 1, Some(shards), true);
     // 4 plan { ..., 4 scheme }
     let plan = &nested(0x22, &[b"\x08\x04\x10\x02\x1a\x03\x01\x02\x03", b"\x20\x21"]);
     (

@@ -432,16 +432,7 @@ fn times_come_from_the_step_and_a_rewrite_keeps_them_with_the_inode() {
     let file = rig.handle("/uneven");
     rig.step(session, hard_link(&file, "/other")).unwrap();
     let old = find(&rig.storage, "/uneven").unwrap();
-    let mut rewrite = put("/uneven", b"1212", &[1]);
-    if let Op::Client(ClientOp::Put {
-        attributes,
-        condition,
-        ..
-    }) = &mut rewrite
-    {
-        (attributes.mtime_ms, *condition) = (Some(old.mtime_ms), Condition::Version(old.since));
-    }
-    rig.ok(rewrite);
+    rig.ok(rewrite(&old, put("/uneven", b"1212", &[1])));
     let new = find(&rig.storage, "/uneven").unwrap();
     assert!(old.needs_rewrite() && !new.needs_rewrite());
     assert_eq!(

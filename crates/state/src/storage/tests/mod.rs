@@ -465,6 +465,20 @@ fn state_after<const N: usize>(ops: [Op; N]) -> (tempfile::TempDir, Storage) {
     (dir, storage)
 }
 
+/// Turns `put` into a rewrite of the file `old`.
+fn rewrite(old: &Entry, mut put: Op) -> Op {
+    if let Op::Client(ClientOp::Put {
+        attributes,
+        condition,
+        ..
+    }) = &mut put
+    {
+        attributes.mtime_ms = Some(old.mtime_ms);
+        *condition = Condition::Version(old.since);
+    }
+    put
+}
+
 fn find(storage: &Storage, raw: &str) -> Option<Entry> {
     storage
         .read(|view| {

@@ -75,10 +75,7 @@ pub(super) fn question(prefix: &str, delimiter: &str, limit: usize) -> Question 
 fn listed(storage: &Storage, mut question: Question) -> Vec<String> {
     let mut all = Vec::new();
     loop {
-        let page = storage
-            .reader()
-            .read(|view| list(view, bucket(view)?.inode, &question));
-        let page = page.unwrap();
+        let page = storage.read(|view| list(view, bucket(view)?.inode, &question));
         assert!(page.found.len() <= question.limit);
         let named = page.found.into_iter().map(|found| match found.what {
             ListItemKind::Stood(_) | ListItemKind::Listed(_) => found.key,
@@ -213,10 +210,7 @@ fn versions_are_those_of_the_past() {
     question.at = None;
     let mut all = Vec::new();
     loop {
-        let page = storage
-            .reader()
-            .read(|view| list(view, bucket(view)?.inode, &question));
-        let page = page.unwrap();
+        let page = storage.read(|view| list(view, bucket(view)?.inode, &question));
         all.extend(page.found.into_iter().map(|found| {
             let ListItemKind::Stood(version) = found.what else {
                 panic!("{found:?}")

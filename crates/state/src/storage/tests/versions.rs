@@ -328,16 +328,8 @@ fn a_rewrite_and_the_parts_of_uploads_are_no_versions() {
     }
     let id = bucket.apply(join("/b/k", &["/b/%uploads/1", "/b/%uploads/1"]));
     bucket.apply(remove("/b/%uploads", true));
-    let (old, mut rewrite) = (find(&bucket.storage, "/b/k").unwrap(), of_size("/b/k", 4));
-    if let Op::Client(ClientOp::Put {
-        attributes,
-        condition,
-        ..
-    }) = &mut rewrite
-    {
-        (attributes.mtime_ms, *condition) = (Some(old.mtime_ms), Condition::Version(old.since));
-    }
-    bucket.apply(rewrite);
+    let old = find(&bucket.storage, "/b/k").unwrap();
+    bucket.apply(rewrite(&old, of_size("/b/k", 4)));
     assert!(old.needs_rewrite() && !find(&bucket.storage, "/b/k").unwrap().needs_rewrite());
     assert_eq!(bucket.versions(9), [("k".to_owned(), vec![(id, Some(4))])].into());
     assert_eq!(bucket.bytes(), (4, 0));
