@@ -141,7 +141,7 @@ pub(crate) struct Inode {
 
 #[derive(Debug, Default)]
 pub(crate) struct Inodes {
-    /// The attributes that the kernel has last got for the root, which has no entry in the table.
+    /// The root's attributes in the mount's last reply to the kernel. The root has no entry in `by_number`.
     pub(crate) root: Option<FileAttr>,
     by_number: HashMap<u64, Inode>,
     by_place: HashMap<ChildName, u64>,
@@ -165,7 +165,7 @@ impl Inodes {
         self.by_number.get_mut(&number)
     }
 
-    /// Returns the attributes that the kernel has last got, on which its permission checks rest.
+    /// Returns the attributes in the mount's last reply. The kernel checks permissions against them.
     pub(crate) fn attr(&mut self, number: u64) -> Option<FileAttr> {
         let root = self.root.filter(|_| number == ROOT);
         root.or_else(|| Some(self.get(number)?.attr))

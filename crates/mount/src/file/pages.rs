@@ -60,13 +60,13 @@ pub(super) struct KernelView {
     pub access: Option<Access>,
     /// Whether `access` is only assumed, because the mount cannot probe its files.
     pub doubts_access: bool,
-    /// Whether the owner has changed since the kernel has last certainly adopted it.
+    /// Whether the file has a new owner that the kernel may not know yet.
     pub doubts_owner: bool,
     /// The thread that is storing a byte.
     pub store: Option<u32>,
 }
 
-/// A call that the mount has answered. When its thread runs again, the kernel's size becomes at least `end`.
+/// An answered call. The kernel sets its cached size to at least `end` when the calling thread wakes up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Resize {
     pub kind: Call,

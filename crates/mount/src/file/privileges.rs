@@ -73,7 +73,7 @@ impl Fs {
         Ok(())
     }
 
-    /// Refuses a call that the kernel may have allowed because the caller used to own the file.
+    /// Fails while the kernel may have an outdated owner of the file in its cache.
     pub(crate) fn check_owner(&self, number: u64) -> Result<()> {
         match self.open_file(number) {
             Some(file) if file.state().kernel.doubts_owner && !self.owners.is_personal() => Err(Errno::EPERM),

@@ -255,7 +255,7 @@ impl Fs {
         let open = found
             .and_then(|(number, _)| self.open_file(number))
             .map(|file| file.shown());
-        // Keep the kernel looking the file up until it has the new owner, because a `chmod` requests nothing else.
+        // The kernel must not cache the name yet: before a `chmod`, only a lookup can tell it the new owner.
         let place = place.filter(|_| found.is_none_or(|(number, _)| self.check_owner(number).is_ok()));
         let mut answering = self.answering(thread);
         let (of_name, of_attributes) = answering.times(place, found, open);
