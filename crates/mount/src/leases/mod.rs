@@ -107,6 +107,16 @@ fn give_back(session: &Session, directories: &[u64], keeps_reading: bool) {
     }
 }
 
+/// Returns for how long the mount does without a lease that it has requested but does not hold.
+fn pause_after(way: Way, answer: &minfs_client::Result<Outcome>) -> Option<Duration> {
+    match (way, answer.as_ref().map_err(|error| error.reason())) {
+        // A turn can be recalled before its grant arrives. Work without the lease would then disturb the next turns.
+        (_, Err(Some(Reason::Leased))) | (turns::IN_TURN, Ok(_)) => None,
+        (turns::IN_TURN, Err(Some(Reason::LimitReached))) => Some(turns::AFTER_VISITOR),
+        _ => Some(PATIENCE),
+    }
+}
+
 impl State {
     fn is_of(&self, session: &Session) -> bool {
         self.session.as_ref().is_some_and(|own| own.id() == session.id())
@@ -307,12 +317,7 @@ impl Leases {
                     level: 0,
                     quota,
                 };
-            } else if reason != Some(Reason::Leased) {
-                let pause = if (way, reason) == (turns::IN_TURN, Some(Reason::LimitReached)) {
-                    turns::AFTER_VISITOR
-                } else {
-                    PATIENCE
-                };
+            } else if let Some(pause) = pause_after(way, &answer) {
                 state.declined.insert((directory, way), Instant::now() + pause);
             }
             reason

@@ -6,8 +6,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use minfs_client::Session;
 use minfs_client::proto::v1::LeaseManner;
-use minfs_client::{Reason, Session};
 use minfs_leases::Mode;
 use tokio::time::timeout;
 
@@ -96,12 +96,13 @@ impl Leases {
 
     async fn wait_for_turn(self: &Arc<Self>, session: &Session, directory: u64, is_contended: bool) {
         let began = Instant::now();
-        while !self.writes_in(directory) && !self.state().is_declined(directory, IN_TURN) {
+        let is_settled = || self.writes_in(directory) || self.state().is_declined(directory, IN_TURN);
+        while !is_settled() {
             session.await_turn(directory, is_contended).await;
             let asked = Instant::now();
             // Spawn a task, so that `holder` receives the response even if this call is interrupted.
             if let Some(answered) = self.ask(directory, IN_TURN)
-                && !matches!(tokio::spawn(answered).await, Ok(Some(Reason::Leased)))
+                && (tokio::spawn(answered).await.is_err() || is_settled())
             {
                 return;
             }
