@@ -75,16 +75,29 @@ fn wanted_part(
     Ok(Some(part))
 }
 
-/// The fields that the answers to GET and HEAD have in common.
-macro_rules! describe {
-    ($output:ident, $object:expr, $part:expr, $versioning:expr) => {{
-        let (object, part): (&Object, &Option<Range<u64>>) = (&$object, &$part);
+/// Answers a GET or a HEAD, without a body. Also returns the call, the object and the selected part. It is a macro,
+/// because the types of both operations have the same fields, but share no trait.
+macro_rules! answer {
+    ($output:ident, $authorizer:expr, $request:expr, $what:expr) => {{
+        let (input, given) = (&$request.input, &$request.headers);
+        let (bucket, key, version) = (&input.bucket, &input.key, input.version_id.as_deref());
+        let (call, object, customer_key) =
+            unlocked(&$authorizer, &[Action::GetObject], bucket, key, version, $what).await?;
+        let versioning = call.session.bucket(bucket).await?.versioning;
+        let mut headers = wanted_headers(&call, &object, (bucket, key), &$request.uri).await?;
+        check_conditions(given, &object, versioning, &headers)?;
+        let part = wanted_part(&object, range_of(given, &object), input.part_number)?;
+        headers.extend(encryption_headers(&call, bucket, customer_key.as_ref()).await);
+        let is_wanted = input.checksum_mode.is_some();
+        let checksum = wanted_checksum(&object, is_wanted, part.as_ref(), input.part_number);
+        headers.extend(checksum);
+
         let attributes = &object.attributes;
         let size = object.size();
         let length = part.as_ref().map_or(size, |part| part.end - part.start);
         let parts = attributes.part_sizes().len();
         let range = |part: &Range<u64>| format!("bytes {}-{}/{size}", part.start, part.end.saturating_sub(1));
-        $output {
+        let output = $output {
             accept_ranges: Some("bytes".to_owned()),
             content_length: i64::try_from(length).ok(),
             content_range: part.as_ref().filter(|part| !part.is_empty()).map(range),
@@ -93,10 +106,11 @@ macro_rules! describe {
             last_modified: Some(last_modified(&object.node)),
             metadata: metadata_in(attributes),
             parts_count: (parts > 0).then(|| i32::try_from(parts).unwrap_or(i32::MAX)),
-            version_id: object.version_id($versioning),
+            version_id: object.version_id(versioning),
 
             ..$output::default()
-        }
+        };
+        (S3Response::with_headers(output, headers), call, object, part)
     }};
 }
 
@@ -233,69 +247,19 @@ pub(crate) async fn get_object(
     authorizer: Authorizer,
     request: S3Request<GetObjectInput>,
 ) -> S3Result<S3Response<GetObjectOutput>> {
-    let input = request.input;
-    let (bucket, key) = (input.bucket.as_str(), input.key.as_str());
     let what = expected_range(&request.headers).map_or(Find::Content, Find::Range);
-    let (call, object, customer_key) = unlocked(
-        &authorizer,
-        &[Action::GetObject],
-        bucket,
-        key,
-        input.version_id.as_deref(),
-        what,
-    )
-    .await?;
-    let versioning = call.session.bucket(bucket).await?.versioning;
-    let mut headers = wanted_headers(&call, &object, (bucket, key), &request.uri).await?;
-    check_conditions(&request.headers, &object, versioning, &headers)?;
-    let part = wanted_part(&object, range_of(&request.headers, &object), input.part_number)?;
-    headers.extend(encryption_headers(&call, bucket, customer_key.as_ref()).await);
-    let wants_checksum = input.checksum_mode.is_some();
-    headers.extend(wanted_checksum(
-        &object,
-        wants_checksum,
-        part.as_ref(),
-        input.part_number,
-    ));
-    let output = describe!(GetObjectOutput, object, part, versioning);
+    let (mut response, call, object, part) = answer!(GetObjectOutput, authorizer, request, what);
     call.reserve_for(&object)?;
-    let body = content_of(&call, &object, part.unwrap_or(0..object.size())).await?;
-    let output = GetObjectOutput {
-        body: Some(body),
-        ..output
-    };
-    Ok(S3Response::with_headers(output, headers))
+    response.output.body = Some(content_of(&call, &object, part.unwrap_or(0..object.size())).await?);
+    Ok(response)
 }
 
 pub(crate) async fn head_object(
     authorizer: Authorizer,
     request: S3Request<HeadObjectInput>,
 ) -> S3Result<S3Response<HeadObjectOutput>> {
-    let input = request.input;
-    let (bucket, key) = (input.bucket.as_str(), input.key.as_str());
-    let (call, object, customer_key) = unlocked(
-        &authorizer,
-        &[Action::GetObject],
-        bucket,
-        key,
-        input.version_id.as_deref(),
-        Find::Attributes,
-    )
-    .await?;
-    let versioning = call.session.bucket(bucket).await?.versioning;
-    let mut headers = wanted_headers(&call, &object, (bucket, key), &request.uri).await?;
-    check_conditions(&request.headers, &object, versioning, &headers)?;
-    let part = wanted_part(&object, range_of(&request.headers, &object), input.part_number)?;
-    headers.extend(encryption_headers(&call, bucket, customer_key.as_ref()).await);
-    let wants_checksum = input.checksum_mode.is_some();
-    headers.extend(wanted_checksum(
-        &object,
-        wants_checksum,
-        part.as_ref(),
-        input.part_number,
-    ));
-    let output = describe!(HeadObjectOutput, object, part, versioning);
-    Ok(S3Response::with_headers(output, headers))
+    let (response, ..) = answer!(HeadObjectOutput, authorizer, request, Find::Attributes);
+    Ok(response)
 }
 
 pub(crate) async fn get_object_attributes(
