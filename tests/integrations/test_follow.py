@@ -161,6 +161,8 @@ class Steps(Case):
         site = self.site("--bucket", "data")
         database = sqlite3.connect(sites.mount(self, site) / "data/db", check_same_thread=False)
         database.execute("create table accounts (amount, padding)")
+        # SQLite does not sync the deletion of its journal, so a copy could undo that commit. A listing makes the mount send it.
+        site.minfs("ls", "/data")
 
         def insert():
             with database:
@@ -245,8 +247,7 @@ class Outages(Case):
         far.catch_up()
         for command in ["rm /top/first", "mkdir /new", "snapshot create mine", "user grant far write /", f"backup repair {far.vault}"]:
             self.assertEqual(user.attempt(*command.split()).returncode, 11, command)
-        [leader] = [line for line in cluster.minfs("cluster").decode().splitlines() if " leader " in line]
-        cluster.kill(leader.split()[0])
+        cluster.kill(until("one leads", lambda: cluster.json("cluster")["leader"]))
         cluster.put("/top/second", os.urandom(MIB))
         far.catch_up()
         self.assertTrue(far.read("/top") == cluster.tree("/top"))
