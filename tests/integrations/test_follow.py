@@ -1,6 +1,7 @@
 """`minfs backup follow`. tests/hardware/second_site.py has the random kills and cuts."""
 
 import contextlib
+import json
 import os
 import signal
 import sqlite3
@@ -247,7 +248,7 @@ class Outages(Case):
         far.catch_up()
         for command in ["rm /top/first", "mkdir /new", "snapshot create mine", "user grant far write /", f"backup repair {far.vault}"]:
             self.assertEqual(user.attempt(*command.split()).returncode, 11, command)
-        cluster.kill(until("one leads", lambda: cluster.json("cluster")["leader"]))
+        cluster.kill(until("one leads", lambda: json.loads(cluster.attempt("--json", "cluster").stdout)["leader"]))
         cluster.put("/top/second", os.urandom(MIB))
         far.catch_up()
         self.assertTrue(far.read("/top") == cluster.tree("/top"))
