@@ -119,5 +119,17 @@ def test_an_open_cluster_shows_strangers_only_what_is_public(bucket):
         denied(STRANGER.get_object, Bucket=bucket, Key=key)
 
 
+def test_a_reader_sees_locks_and_tags_only_as_the_policy_allows(bucket):
+    def seen(client):
+        return {"ObjectLockMode", "ObjectLockLegalHoldStatus", "TagCount"} & set(client.get_object(Bucket=bucket, Key="a"))
+
+    enable(bucket, Mode="GOVERNANCE", Days=1)
+    stored(bucket, "a", Tagging="a=b", ObjectLockLegalHoldStatus="OFF")
+    set_policy(bucket, statement(bucket, "GetObject GetObjectLegalHold"))
+    assert (seen(STRANGER), len(seen(S3))) == ({"ObjectLockLegalHoldStatus"}, 3)
+    set_policy(bucket, statement(bucket, "GetObjectRetention GetObjectLegalHold", effect="Deny"))
+    assert seen(S3) == {"TagCount"}
+
+
 if __name__ == "__main__":
     main(globals())

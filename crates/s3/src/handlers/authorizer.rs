@@ -14,7 +14,7 @@
 use std::sync::Arc;
 
 use minfs_client::proto::object_keys::NULL;
-use s3s::{S3Error, S3Result, s3_error};
+use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 
 use crate::handlers::call::{ANY_OWNER, Call};
 use crate::handlers::facts::Facts;
@@ -335,6 +335,26 @@ impl InBucket<'_> {
             },
             Err(failure) if is_passing(&failure) || self.may_list(key) => Err(failure.into()),
             Err(_) => Err(refusal),
+        }
+    }
+
+    /// Returns whether the caller, who has read `object` through `call`, may also do the reading `action` with it.
+    pub(crate) async fn also_allows(
+        &self,
+        action: Action,
+        (key, version): (&str, Option<&str>),
+        call: &Call,
+        object: &Object,
+    ) -> S3Result<bool> {
+        match self.about(action, (key, version), Some(object)).0 {
+            // The policy has allowed the read, so only the MetaServers know whether the caller has a right of her own.
+            Verdict::Silent if !call.session.by_policy.is_empty() => {
+                match self.object(&[action], key, version, Find::Attributes).await {
+                    Err(refusal) if *refusal.code() == S3ErrorCode::AccessDenied => Ok(false),
+                    found => found.map(|_| true),
+                }
+            }
+            verdict => Ok(verdict != Verdict::Deny),
         }
     }
 

@@ -18,9 +18,9 @@ use crate::store::clock::now_ms;
 use crate::store::lock::{self, Lock};
 use crate::store::objects::{Find, Object};
 
-const MODE: &str = "x-amz-object-lock-mode";
-const UNTIL: &str = "x-amz-object-lock-retain-until-date";
-const HOLD: &str = "x-amz-object-lock-legal-hold";
+pub(crate) const MODE: &str = "x-amz-object-lock-mode";
+pub(crate) const UNTIL: &str = "x-amz-object-lock-retain-until-date";
+pub(crate) const HOLD: &str = "x-amz-object-lock-legal-hold";
 pub(crate) const BYPASS: &str = "x-amz-bypass-governance-retention";
 
 const MODES: [(RetentionMode, &str); 2] = [

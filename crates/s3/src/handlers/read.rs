@@ -20,7 +20,7 @@ use crate::handlers::checksums::{checksum_fields, checksum_headers};
 use crate::handlers::conditions::{expected_range, is_modified, range_of};
 use crate::handlers::encryption::{encryption_headers, key_to_read};
 use crate::handlers::fields::{last_modified, limit, parameters_of};
-use crate::handlers::lock::lock_headers;
+use crate::handlers::lock::{HOLD, MODE, UNTIL, lock_headers};
 use crate::handlers::properties::{STORED_HEADERS, headers_of, metadata_in};
 use crate::memory::Reserved;
 use crate::policy::actions::Action;
@@ -33,6 +33,15 @@ use crate::store::uploads::part_number;
 
 /// Content of up to this many bytes is read completely before the response begins. Larger content is streamed.
 const SMALL: u64 = 256 << 10;
+
+const TAG_COUNT: &str = "x-amz-tagging-count";
+
+/// The headers that a reader gets only if she is also allowed another action.
+const GUARDED_HEADERS: [(Action, &[&str]); 3] = [
+    (Action::GetObjectRetention, &[MODE, UNTIL]),
+    (Action::GetObjectLegalHold, &[HOLD]),
+    (Action::GetObjectTagging, &[TAG_COUNT]),
+];
 
 /// Returns the byte range that a request selects by a `range` or a `part` number, or `None` for the whole object.
 fn wanted_part(
@@ -80,11 +89,12 @@ fn wanted_part(
 macro_rules! answer {
     ($output:ident, $authorizer:expr, $request:expr, $what:expr) => {{
         let (input, given) = (&$request.input, &$request.headers);
-        let (bucket, key, version) = (&input.bucket, &input.key, input.version_id.as_deref());
+        let (bucket, key, version) = (&*input.bucket, &*input.key, input.version_id.as_deref());
         let (call, object, customer_key) =
             unlocked(&$authorizer, &[Action::GetObject], bucket, key, version, $what).await?;
         let versioning = call.session.bucket(bucket).await?.versioning;
-        let mut headers = wanted_headers(&call, &object, (bucket, key), &$request.uri).await?;
+        let named = (bucket, key, version);
+        let mut headers = wanted_headers(&$authorizer, &call, &object, named, &$request.uri).await?;
         check_conditions(given, &object, versioning, &headers)?;
         let part = wanted_part(&object, range_of(given, &object), input.part_number)?;
         headers.extend(encryption_headers(&call, bucket, customer_key.as_ref()).await);
@@ -117,17 +127,24 @@ macro_rules! answer {
 /// Returns the response headers that describe an object. Query parameters such as `response-expires` override the
 /// stored values.
 async fn wanted_headers(
+    authorizer: &Authorizer,
     call: &Call,
     object: &Object,
-    (bucket, key): (&str, &str),
+    (bucket, key, version): (&str, &str, Option<&str>),
     uri: &Uri,
 ) -> S3Result<HeaderMap> {
     let mut headers = headers_of(&object.attributes, key);
-    if call.user().is_some() {
-        headers.extend(lock_headers(object));
-    }
+    headers.extend(lock_headers(object));
     if let tags @ 1.. = object.attributes.tags.len() {
-        headers.insert("x-amz-tagging-count", tags.into());
+        headers.insert(TAG_COUNT, tags.into());
+    }
+    for (action, names) in GUARDED_HEADERS {
+        if headers.contains_key(names[0]) {
+            let bucket = authorizer.in_bucket(bucket).await?;
+            if !bucket.also_allows(action, (key, version), call, object).await? {
+                names.iter().for_each(|name| drop(headers.remove(*name)));
+            }
+        }
     }
     for (name, value) in parameters_of(uri) {
         let header = name
