@@ -18,7 +18,9 @@ pub fn command(server: &str, arguments: &[&str]) -> Command {
         .args(arguments)
         .env("MINFS_SERVER", server)
         .env_remove("MINFS_ETCD")
-        .env_remove("RUST_LOG");
+        .env_remove("RUST_LOG")
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
     command
 }
 
@@ -30,8 +32,6 @@ fn minfs(server: &str, arguments: &[&str]) -> Output {
 pub fn shell(server: &str, options: &[&str], lines: &str) -> Output {
     let mut child = command(server, &[options, &["shell"]].concat())
         .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
         .spawn()
         .unwrap();
     child.stdin.take().unwrap().write_all(lines.as_bytes()).unwrap();
@@ -184,11 +184,7 @@ fn a_closed_pipe_ends_the_command_without_an_error() {
     server.change(Vec::from_iter(
         (0..1000).map(|i| create(&format!("/d/{i:0250}"), Kind::File)),
     ));
-    let mut child = command(&server.addr, &["ls", "/d"])
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let mut child = command(&server.addr, &["ls", "/d"]).spawn().unwrap();
     drop(child.stdout.take());
     let output = child.wait_with_output().unwrap();
     assert_eq!((code(&output), stderr(&output)), (0, ""));
@@ -245,8 +241,6 @@ fn an_interrupted_get_leaves_no_file() {
             server.fail_always(DataFault::Hang);
         }
         let child = command(&server.addr, &["get", "/f", directory.path().to_str().unwrap()])
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
             .spawn()
             .unwrap();
         let deadline = Instant::now() + Duration::from_secs(60);

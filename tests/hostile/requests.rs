@@ -48,15 +48,8 @@ const WITH_PATHS: [&str; 7] = [
     "GetReplicationInfo",
 ];
 
-const METHODS: [&str; 12] = [
-    "CreateNode",
-    "GetNodeInfo",
-    "ListDirectory",
-    "DeleteNode",
-    "GetBlockLocations",
-    "FinalizeWrite",
+const WITHOUT_PATHS: [&str; 5] = [
     "GetClusterInfo",
-    "GetReplicationInfo",
     "Heartbeat",
     "GetLeader",
     "SyncWAL",
@@ -334,7 +327,7 @@ fn extreme_but_right(rng: &mut StdRng) -> Call {
         4 => Call::new(&of("GetLeader"), &unknown[..unknown.len().min(4000)]),
         5 => with_path("GetBlockLocations", b"/files/f-1"),
         _ => {
-            let method = one_of(rng, &METHODS);
+            let method = one_of(rng, &[&WITH_PATHS[..], &WITHOUT_PATHS].concat());
             match method {
                 "GetClusterInfo" | "GetLeader" | "SyncWAL" | "RequestWALSync" => {
                     Call::new(&of(method), noise(rng, 64))

@@ -37,6 +37,14 @@ impl Drop for Group {
 }
 
 impl Site {
+    pub fn new(points: MountPoints, cluster: Cluster, data_servers: DataServers) -> Site {
+        Site {
+            points,
+            cluster,
+            data_servers,
+        }
+    }
+
     /// The command for a program. `MINFS_MOUNT_ONLY` selects its checks by words of their names.
     pub fn python(&self, file: &str) -> Command {
         let mut command = Command::new("python3");

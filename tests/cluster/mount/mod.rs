@@ -28,11 +28,7 @@ async fn site(setup: Setup, data_servers: usize) -> Option<Site> {
     let points = MountPoints::new()?;
     let cluster = Cluster::formed(setup).await;
     let data_servers = DataServers::started(&cluster, data_servers).await;
-    Some(Site {
-        points,
-        cluster,
-        data_servers,
-    })
+    Some(Site::new(points, cluster, data_servers))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -151,11 +147,7 @@ async fn a_mount_of_a_secured_cluster_has_the_rights_of_its_user() {
     let data_servers = DataServers::secured(&mut cluster, 1, &users).await;
     cluster.add_user("anna", "/anna", Right::Write).await;
     let admin = cluster.security_dir("admin");
-    let mut site = Site {
-        points,
-        cluster,
-        data_servers,
-    };
+    let mut site = Site::new(points, cluster, data_servers);
     site.run(site.python("secured.py").env("MINFS_SECURITY_DIR", admin), LIMIT)
         .await;
 }
@@ -174,11 +166,7 @@ async fn a_full_cluster_refuses_writes_and_loses_nothing() {
     data_servers.start(0);
     let client = cluster.any_client().await;
     data_servers.alive(&client, 1).await;
-    let mut site = Site {
-        points,
-        cluster,
-        data_servers,
-    };
+    let mut site = Site::new(points, cluster, data_servers);
     site.run(&mut site.python("full.py"), LIMIT).await;
     // The DataServer's directory can only be removed without it.
     drop(disk);
@@ -201,11 +189,7 @@ async fn a_full_metaserver_gives_enospc_and_loses_no_closed_file() {
     cluster.form().await;
     until_newest_format(&cluster.any_client().await).await;
     let data_servers = DataServers::started(&cluster, 1).await;
-    let mut site = Site {
-        points,
-        cluster,
-        data_servers,
-    };
+    let mut site = Site::new(points, cluster, data_servers);
     site.run(site.python("full_metadata.py").env("METADATA_DISK", at), LIMIT)
         .await;
     drop(disk);
