@@ -98,6 +98,14 @@ def meta_servers():
     return run("minfs node list", code=None).count(" votes")
 
 
+def serving(*count_and_size):
+    """New disks, the files that are stored on them, and their server."""
+    disks, files = new_disks(*count_and_size), Files()
+    process = serve(disks, "--bucket files")
+    files.put()
+    return disks, files, process
+
+
 def test_files_users_and_keys_survive_each_disk():
     disks, files = new_disks(4), Files()
     process = serve(disks, "--bucket files")
@@ -179,9 +187,7 @@ def test_a_drain_counts_devices():
 
 
 def test_a_new_disk_on_the_device_of_another_one_gives_up_its_meta_server():
-    disks, files = new_disks(3), Files()
-    serve(disks, "--bucket files")
-    files.put()
+    disks, files, _ = serving(3)
     pull("d1")
     until("it names the disk", lambda: "/d1 is not used" in said())
     run("mkdir d2/below")
@@ -194,9 +200,7 @@ def test_a_new_disk_on_the_device_of_another_one_gives_up_its_meta_server():
 
 
 def test_a_forgotten_disk_gives_up_its_meta_server():
-    disks, files = new_disks(4), Files()
-    serve(disks, "--bucket files")
-    files.put()
+    disks, files, _ = serving(4)
     pull("d1")
     until("it is forgotten", lambda: works("minfs node forget disk1"), 120)
     until("nothing is at risk", lambda: "\nSurvives the loss of any 1 disk" in run("minfs cluster", code=None), 120)
@@ -218,9 +222,7 @@ def test_either_of_two_disks_goes_on_alone():
 
 
 def test_an_outdated_one_of_two_disks_serves_only_when_asked():
-    disks, files = new_disks(2), Files()
-    process = serve(disks, "--bucket files")
-    files.put()
+    disks, files, process = serving(2)
     stop(process)
     run("umount d2")
     run("cp --sparse=always d2.img image")
@@ -300,9 +302,7 @@ def test_damaged_small_files_cost_at_most_their_disk():
 
 
 def test_disks_without_any_inode_start_and_delete():
-    disks, files = new_disks(3, "80m"), Files()
-    process = serve(disks, "--bucket files")
-    files.put()
+    disks, files, process = serving(3, "80m")
 
     def take_inodes():
         for name in disks:
@@ -321,9 +321,7 @@ def test_disks_without_any_inode_start_and_delete():
 
 
 def test_a_full_disk_holds_back_only_what_is_new():
-    disks, files = new_disks(1, "200m"), Files()
-    process = serve(disks, "--bucket files")
-    files.put()
+    disks, files, process = serving(1, "200m")
     stop(process)
     Path("secret").write_text("s" * 40)
     Path("setup.yaml").write_text("buckets: {files: , fresh: }\nusers: {anna: {keys: {KEY1: {secret_file: secret}}}}")
@@ -394,9 +392,7 @@ def test_directories_of_one_device_and_of_two_servers_are_named():
 
 
 def test_a_full_disk_and_damaged_settings_stop_no_start():
-    disks, files = new_disks(4), Files()
-    process = serve(disks, "--bucket files")
-    files.put()
+    disks, files, process = serving(4)
     stop(process)
     random_file("d2/config.yaml", 300)
     for name in disks:
@@ -582,9 +578,7 @@ def test_a_drain_keeps_the_shards_spread():
 
 
 def test_a_start_without_a_leader_blames_no_working_disk():
-    disks, files = new_disks(3), Files()
-    process = serve(disks, "--bucket files")
-    files.put()
+    disks, files, process = serving(3)
     stop(process)
     # Block the Raft ports. The rule must come before the kernel's rule for local addresses.
     block = "pref 1 ipproto tcp dport 10090-10092 prohibit"

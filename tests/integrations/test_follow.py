@@ -18,7 +18,7 @@ until = servers.until
 
 
 class Follower(servers.Servers):
-    """A running follower and its backup location. Its commands know no cluster."""
+    """A follower that has caught up, and its backup location. Its commands know no cluster."""
 
     options = ("--server", "127.0.0.1:1")
 
@@ -27,6 +27,7 @@ class Follower(servers.Servers):
         self.monitoring = f"{sites.own_host()}:9190"
         self.start()
         case.addCleanup(self.kill)
+        self.catch_up()
 
     def start(self):
         self.process = servers.start("minfs", *self.source, "backup", "follow", "--monitoring", self.monitoring, *self.more, self.vault)
@@ -90,7 +91,6 @@ class Steps(Case):
         site = self.site()
         site.fill("/top", {"a/large": os.urandom(5 * MIB), "b/small": "small"})
         far, top = Follower(self, site.options), sites.mount(self, site) / "top"
-        far.catch_up()
         stored = far.content_bytes()
         site.minfs("mv", "/top/a", "/top/c")
         far.catch_up()
@@ -130,7 +130,6 @@ class Steps(Case):
             config.write(f"backup: {{key_file: {key_file}}}")
         site.start()
         far = Follower(self, site.options, "--key-file", key_file)
-        far.catch_up()
         site.s3.create_bucket(Bucket="locked", ObjectLockEnabledForBucket=True)
         named = {"Bucket": "locked", "Key": "a secret name"}
         lock = {"ObjectLockMode": "GOVERNANCE", "ObjectLockRetainUntilDate": datetime.now(UTC) + timedelta(days=1)}
@@ -186,7 +185,6 @@ class Steps(Case):
     def test_a_damaged_step_ends_the_chain_until_the_follower_replaces_it(self):
         site = self.site("--bucket", "top")
         far = Follower(self, site.options)
-        far.catch_up()
         site.put("/top/a", "a")
         far.catch_up()
         intact = len(far.steps())
@@ -223,7 +221,6 @@ class Outages(Case):
     def test_it_goes_on_after_the_source_has_forgotten_and_sends_no_block_again(self):
         site = self.site("--bucket", "top")
         far = Follower(self, site.options)
-        far.catch_up()
         site.put("/top/kept", os.urandom(2 * MIB))
         far.catch_up()
         stored = far.content_bytes()
@@ -245,7 +242,6 @@ class Outages(Case):
         cluster.minfs("security", "issue", "--dir", cluster.dir / "security", "user", "far")
         user.options = ("--server", cluster.addresses, "--security-dir", cluster.dir / "security/far")
         far = Follower(self, user.options)
-        far.catch_up()
         for command in ["rm /top/first", "mkdir /new", "snapshot create mine", "user grant far write /", f"backup repair {far.vault}"]:
             self.assertEqual(user.attempt(*command.split()).returncode, 11, command)
         cluster.kill(until("one leads", lambda: json.loads(cluster.attempt("--json", "cluster").stdout)["leader"]))
@@ -263,7 +259,6 @@ class Outages(Case):
         site, vault = self.site("--bucket", "top"), servers.local_tree({})
         subprocess.run(["mount", "-t", "tmpfs", "-o", "size=2m", "none", vault], check=True)
         far = Follower(self, site.options, vault=vault)
-        far.catch_up()
         site.put("/top/small", "small")
         far.catch_up()
         site.put("/top/large", os.urandom(3 * MIB))
@@ -280,7 +275,6 @@ class Outages(Case):
         site, vault = self.site("--bucket", "top"), servers.local_tree({})
         ordinary = site.json("backup", "create", "--with-content", vault)["name"]
         far = Follower(self, site.options, "--keep", "4s", vault=vault)
-        far.catch_up()
         site.put("/top/kept", os.urandom(MIB))
         far.catch_up()
         oldest = far.points()[-1]
@@ -293,7 +287,6 @@ class Outages(Case):
     def test_an_ordinary_backup_neither_replaces_nor_hides_young_steps(self):
         site = self.site()
         far = Follower(self, site.options)
-        far.catch_up()
         site.put("/erased", "text")
         moment = far.catch_up()
         site.minfs("rm", "--forever", "/erased")
@@ -314,7 +307,6 @@ class Outages(Case):
         home.put("/top/old", os.urandom(3 * MIB))
         home.put("/top/small", os.urandom(100_000))
         far = Follower(self, home.options)
-        far.catch_up()
         far.kill()
         home.put("/top/unsent", "unsent")
         last = home.json("backup", "create", "--with-content", at_home)["name"]
@@ -323,7 +315,6 @@ class Outages(Case):
         away = self.site("--restore", far.vault)
         away.put("/top/new", os.urandom(MIB))
         back = Follower(self, away.options, vault=at_home)
-        back.catch_up()
         self.assertEqual(back.listed()["backups"][-1]["content"]["copied_bytes"], MIB)
         # A late backup of the old site does not take the place of the far site's work.
         home.minfs("backup", "create", "--with-content", at_home)
@@ -348,7 +339,7 @@ class Backups(Case):
             (top / "work" / name).write_bytes(content)
         mount.send_signal(signal.SIGSTOP)
         site.minfs("backup", "create", "--with-content", servers.local_tree({}))
-        Follower(self, site.options).catch_up()
+        Follower(self, site.options)
         mount.send_signal(signal.SIGCONT)
         self.assertEqual(site.tree("/top/work"), files)
 

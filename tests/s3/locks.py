@@ -11,6 +11,7 @@ import time
 from behaviour import S3, content, main, put, refused
 from botocore.exceptions import ClientError
 from doors import STRANGER, denied, in_days, minfs, set_policy, statement
+from wait import repeating
 
 
 def enable(bucket, **default):
@@ -129,6 +130,12 @@ def test_a_reader_sees_locks_and_tags_only_as_the_policy_allows(bucket):
     assert (seen(STRANGER), len(seen(S3))) == ({"ObjectLockLegalHoldStatus"}, 3)
     set_policy(bucket, statement(bucket, "GetObjectRetention GetObjectLegalHold", effect="Deny"))
     assert seen(S3) == {"TagCount"}
+    # The decision is about the object that is read, even if the key has a newer one by then.
+    shown = statement(bucket, "GetObjectTagging", StringEquals={"s3:ExistingObjectTag/a": "shown"})
+    set_policy(bucket, statement(bucket, "GetObject"), shown)
+    with repeating(lambda: [stored(bucket, "a", tag, Tagging=f"a={tag}") for tag in ("shown", "secret")]):
+        for answer in (STRANGER.get_object(Bucket=bucket, Key="a") for _ in range(100)):
+            assert ("TagCount" in answer) == (answer["Body"].read() == b"shown")
 
 
 if __name__ == "__main__":

@@ -14,7 +14,7 @@
 use std::sync::Arc;
 
 use minfs_client::proto::object_keys::NULL;
-use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
+use s3s::{S3Error, S3Result, s3_error};
 
 use crate::handlers::call::{ANY_OWNER, Call};
 use crate::handlers::facts::Facts;
@@ -347,11 +347,14 @@ impl InBucket<'_> {
         object: &Object,
     ) -> S3Result<bool> {
         match self.about(action, (key, version), Some(object)).0 {
-            // The policy has allowed the read, so only the MetaServers know whether the caller has a right of her own.
+            Verdict::Silent if self.user().is_none() => Ok(false),
+            // Only the MetaServers know whether the caller has a right of her own. The policy must not decide again,
+            // because the key may name another object by now.
             Verdict::Silent if !call.session.by_policy.is_empty() => {
-                match self.object(&[action], key, version, Find::Attributes).await {
-                    Err(refusal) if *refusal.code() == S3ErrorCode::AccessDenied => Ok(false),
-                    found => found.map(|_| true),
+                let own = &self.authorizer.call.session;
+                match versions::existing(own, self.name, key, version, Find::Attributes).await {
+                    Err(failure) if is_passing(&failure) => Err(failure.into()),
+                    found => Ok(found.is_ok()),
                 }
             }
             verdict => Ok(verdict != Verdict::Deny),

@@ -20,7 +20,7 @@ use minfs_proto::path::CleanPath;
 
 use super::people;
 use crate::domain::command::{Credential, Limit, Refusal, Subject, Target};
-use crate::domain::formats::{WITH_FOLLOWERS, WITH_USERS};
+use crate::domain::formats::{WITH_FOLLOWERS, WITH_LIMITED_ACTIONS, WITH_USERS};
 use crate::domain::state::{Entry, HIDDEN, Index, Right, User};
 use crate::domain::tables::ReadTables;
 
@@ -448,10 +448,12 @@ impl Demand<'_> {
         }) else {
             return Ok(false);
         };
+        let sees_limits = tables.counters()?.format >= WITH_LIMITED_ACTIONS;
         let may_deny = |entry: &Entry| {
             // JSON can write any letter as a `\u` escape, so a policy with escapes might contain `Deny`, too.
             let settings = String::from_utf8_lossy(&entry.attributes.access);
-            settings.contains("Deny") || settings.contains("\\u")
+            let limits_actions = sees_limits && settings.contains(r#""limited":"#);
+            settings.contains("Deny") || settings.contains("\\u") || limits_actions
         };
         let (mut path, mut has_policy) = (name.to_owned(), entry.is_some_and(may_deny));
         loop {

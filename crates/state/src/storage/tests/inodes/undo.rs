@@ -334,7 +334,8 @@ fn no_link_leads_a_gateway_past_a_deny() {
         link("/data/open/b", "../b"),
     ]);
     let keys = ["/top/b/latest/k", "/top/alias/d/k", "/top/open/b/d/k"];
-    for (policy, is_denied) in [("Allow", false), ("Deny", true), ("\\u0044eny", true)] {
+    for policy in ["Allow", "Deny", "\\u0044eny", r#"{"limited":{}}"#] {
+        let is_denied = policy != "Allow";
         rig.subject = Subject::Anyone;
         rig.ok(configure("/data/b", Some(policy), None));
         rig.subject = user("anna", vec![Limit::ByKey(path("/top"))]);
