@@ -4,7 +4,7 @@ use minfs_proto::object_keys::{ATTRIBUTES, LIFECYCLE, RESTORING, VERSION_MOMENTS
 
 use super::*;
 use crate::domain::command::{Purpose, Source, VersionChange, Write, WriteRange};
-use crate::domain::formats::{WITH_LEASES, WITH_SAFE_UNDO, WITH_UNDO_OF_STEPS};
+use crate::domain::formats::{WITH_LEASES, WITH_LIMITED_ACTIONS, WITH_SAFE_UNDO, WITH_UNDO_OF_STEPS};
 use crate::domain::history::read_versions::{Versions, View, place_at};
 use crate::domain::state::{BucketLock, Period, RetentionMode, Tenure};
 use crate::domain::tree::buckets::arrival;
@@ -317,7 +317,7 @@ fn a_writer_neither_removes_a_policy_nor_brings_one_back() {
 
 #[test]
 fn no_link_leads_a_gateway_past_a_deny() {
-    let mut rig = of_format(WITH_SAFE_UNDO);
+    let mut rig = of_format(WITH_LIMITED_ACTIONS);
     rig.add_user("anna", "/");
     rig.all([
         mkdir("/data"),
