@@ -209,15 +209,14 @@ def test_a_forgotten_disk_gives_up_its_meta_server():
 
 
 def test_either_of_two_disks_goes_on_alone():
-    disks, files = new_disks(2), Files()
-    serve(disks, "--bucket files")
+    disks, files, _ = serving(2)
     for round_, name in enumerate(disks, 1):
-        files.put()
+        until("the witness lists both", lambda: any(len(json.loads(it.read_text())["current"]) == 2 for it in Path("state/minfs").glob("witness-" + 16 * "?")))
         pull(name)
         files.check()
         plug(name)
         until("both have everything", lambda round_=round_: said().count("is used again") == round_ and meta_servers() == 2 and is_whole())
-    files.put()
+        files.put()
     files.check()
 
 
