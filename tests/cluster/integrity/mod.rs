@@ -17,6 +17,7 @@ mod site;
 use std::path::Path;
 
 use futures::future::join_all;
+use minfs_client::Kind;
 use minfs_proto::ids::BlockId;
 
 use self::doors::{DOORS, Door, Doors};
@@ -199,11 +200,10 @@ async fn no_writer_stores_a_flipped_bit() {
     ];
     for (fault, links) in one_link.chain(others) {
         let doors = site.doors().await;
-        let sets = DOORS.map(|door| format!("/bucket/{fault}-{door:?}"));
-        doors
-            .run(&[&["mkdir"], &sets.each_ref().map(String::as_str)[..]].concat())
-            .await
-            .unwrap();
+        // This waits until the leases of the last, killed mount expire, which can outlast the time limit of the doors.
+        for set in DOORS.map(|door| format!("/bucket/{fault}-{door:?}")) {
+            site.client.create(&set, Kind::Directory).await.unwrap();
+        }
         let flipped = site.flipped();
         for is_coded in [false, true] {
             site.set_coding(is_coded).await;
