@@ -21,7 +21,7 @@ use tonic::Code;
 use crate::patched_files::file::{BLOCK, PatchedFile};
 use crate::patched_files::whole;
 use crate::support::blocks::{DataServers, content};
-use crate::support::cluster::{Cluster, Setup, shared_turn};
+use crate::support::cluster::{Cluster, Setup, shared_turn, turn};
 use crate::support::minfs::done;
 use crate::support::wait::{until, until_newest_format};
 
@@ -232,7 +232,8 @@ async fn blocks_that_are_placed_anew_count_once_for_a_quota() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_conversion_reads_each_block_once() {
     const BLOCKS: usize = 8;
-    let _turn = shared_turn();
+    // On an overloaded machine, the DataServers read some blocks again.
+    let _turn = turn();
     let scheduler = "{ block_size: 1500000, erasure_delay: 0s, fsck_interval: 1s, gc_interval: 1s }";
     let (_cluster, client, data) = site_with(1, scheduler, "off").await;
     let file = PatchedFile::put(&client, "/f", BLOCKS * BLOCK).await;
