@@ -110,7 +110,7 @@ fn give_back(session: &Session, directories: &[u64], keeps_reading: bool) {
 /// Returns for how long the mount does without a lease that it has requested but does not hold.
 fn pause_after(way: Way, answer: &minfs_client::Result<Outcome>) -> Option<Duration> {
     match (way, answer.as_ref().map_err(|error| error.reason())) {
-        // A turn can be recalled before its grant arrives. Work without the lease would then disturb the next turns.
+        // `Ok` means that a recall has overtaken the grant. Ask again, because locks without a lease end others' turns.
         (_, Err(Some(Reason::Leased))) | (turns::IN_TURN, Ok(_)) => None,
         (turns::IN_TURN, Err(Some(Reason::LimitReached))) => Some(turns::AFTER_VISITOR),
         _ => Some(PATIENCE),

@@ -348,8 +348,8 @@ impl InBucket<'_> {
     ) -> S3Result<bool> {
         match self.about(action, (key, version), Some(object)).0 {
             Verdict::Silent if self.user().is_none() => Ok(false),
-            // Only the MetaServers know whether the caller has a right of her own. The policy must not decide again,
-            // because the key may name another object by now.
+            // Ask the MetaServers whether the user's own grants allow the read. Do not evaluate the policy again,
+            // because another client may have replaced the object meanwhile.
             Verdict::Silent if !call.session.by_policy.is_empty() => {
                 let own = &self.authorizer.call.session;
                 match versions::existing(own, self.name, key, version, Find::Attributes).await {

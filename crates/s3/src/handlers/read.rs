@@ -84,8 +84,8 @@ fn wanted_part(
     Ok(Some(part))
 }
 
-/// Answers a GET or a HEAD, without a body. Also returns the call, the object and the selected part. It is a macro,
-/// because the types of both operations have the same fields, but share no trait.
+/// Builds the response to a GET or a HEAD, without its body. Returns it with the call, the object and the byte range.
+/// A function cannot do this, because s3s gives GET and HEAD separate types without a common trait.
 macro_rules! answer {
     ($output:ident, $authorizer:expr, $request:expr, $what:expr) => {{
         let (input, given) = (&$request.input, &$request.headers);
