@@ -431,20 +431,18 @@ async fn one_wrong_clock_does_not_move_the_time_of_the_cluster() {
     cluster
         .logged(0, "differs from those of the other MetaServers")
         .await;
-    until(
-        "the node with the wrong clock leads",
-        4 * EVENTUALLY,
-        async || {
-            let leader = cluster.complete().await;
-            if leader != 0 {
-                cluster.terminate(leader).await;
-                cluster.leader_of(&cluster.running()).await;
-                cluster.start_again(leader);
-            }
-            (leader == 0).then_some(())
-        },
-    )
-    .await;
+    if let leader @ (1 | 2) = cluster.complete().await {
+        // The third node misses a change, so only node 0 can win the next election.
+        let third = 3 - leader;
+        cluster.kill(third);
+        let client = cluster.client(leader).await;
+        client.create("/missed", FileType::File).await.unwrap();
+        cluster.kill(leader);
+        cluster.start_again(third);
+        assert_eq!(cluster.leader_of(&[0, third]).await, 0);
+        cluster.start_again(leader);
+        cluster.complete().await;
+    }
     let client = cluster.client(0).await;
     client.create("/file", FileType::File).await.unwrap();
     let changed = client.last_change("/").await.unwrap().unix_ms();
