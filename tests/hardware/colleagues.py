@@ -109,6 +109,9 @@ def test_every_file_is_hers_and_other_accounts_stay_out():
         anna("echo full >projects/small/text")
         assert "quota" in bert("echo more >projects/small/more", 1)
         bert("echo same >projects/small/text")
+        run("minfs user delete bert")
+        until("the deleted user is refused", lambda: not works(bert.words("ls projects/.past")))
+        assert "Permission denied" not in bert("ls -l ~; df projects; fusermount3 -u projects")
 
 
 def undo_works_after(anna, saves):
@@ -175,7 +178,8 @@ def test_a_laptop_leaves_and_returns():
         assert "Host is down" in anna("timeout 3 ls -l /mnt; timeout 3 ls /mnt/minfs", 2)
 
         anna.is_in_the_office(True)
-        until("the mount has stored all, and answers again", lambda: works(anna.words("sync projects && ls projects/.past")))
+        anna("timeout 60 sh -c 'until ls projects/.past; do :; done'; mkdir projects/first-change")
+        until("the mount has stored all", lambda: works(anna.words("sync projects")))
         said = writer.communicate()[1]
         assert b"Stale file handle" in said, said
         until("the other mount serves", lambda: works(anna.words("ls /mnt/minfs")))

@@ -120,6 +120,7 @@ struct Inner {
     last_discovery: tokio::sync::Mutex<Instant>,
     /// When the client last requested the list of MetaServers.
     members_asked: Mutex<Instant>,
+    last_answer: watch::Sender<Instant>,
     /// Contains [`LOCATE_EACH`] if a MetaServer recently answered that it does not implement that call.
     unknown_calls: OldServers,
 }
@@ -176,6 +177,7 @@ impl Client {
                 denials: Mutex::default(),
                 last_discovery,
                 members_asked: Mutex::new(Instant::now()),
+                last_answer: watch::Sender::new(Instant::now()),
                 unknown_calls: OldServers::default(),
             }),
             options,
@@ -434,6 +436,13 @@ impl Client {
         self.moment
     }
 
+    /// Subscribes to the time at which the MetaServers last answered this client or a clone of it. A refusal such as
+    /// "not found" is an answer, but "no leader" is not. The first value is the time of the client's creation.
+    #[doc(hidden)]
+    pub fn last_answer(&self) -> watch::Receiver<Instant> {
+        self.inner.last_answer.subscribe()
+    }
+
     /// Runs one call to the MetaServers, with retries; `send` makes a single attempt. If `kind` is a write, the request
     /// carries a request id and the name of the user.
     pub(super) async fn call<Q, A, F>(&self, kind: OperationKind, message: Q, send: F) -> Result<A>
@@ -458,6 +467,9 @@ impl Client {
             }) as BoxFuture<'_, _>
         };
         let ran = retry::run(self, kind, &attempt).await;
+        if ran.as_ref().err().is_none_or(Error::is_user_mistake) {
+            self.inner.last_answer.send_replace(Instant::now());
+        }
         ran.inspect_err(|error| self.log_denial(error))?;
         let answer = answer.into_inner().unwrap_or_else(PoisonError::into_inner);
         answer.ok_or_else(|| missing_content("a call"))

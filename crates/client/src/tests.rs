@@ -209,8 +209,10 @@ async fn the_client_retries_during_an_election_and_while_the_queue_is_full() {
     let none = Fault::Unavailable { leader: None };
     server.fail_next([Fault::Overloaded, none.clone(), none, Fault::Overloaded]);
     let client = client(&[&server.addr], Options::default()).await;
+    let last_answer = client.last_answer();
     client.create("/a", Kind::Directory).await.unwrap();
     assert_eq!(server.count("Create"), 5);
+    assert!(last_answer.has_changed().unwrap());
 }
 
 #[tokio::test]
@@ -297,8 +299,10 @@ async fn refusals_by_all_servers_mean_unavailable() {
     let server = Cluster::default().serve();
     server.fail_always(Fault::Unavailable { leader: None });
     let client = client(&[&server.addr], two_seconds()).await;
+    let last_answer = client.last_answer();
     let error = client.delete("/a", true).await.unwrap_err();
     assert!(matches!(error, Error::Unavailable(_)), "{error}");
+    assert!(!last_answer.has_changed().unwrap());
 }
 
 #[tokio::test]

@@ -249,8 +249,8 @@ async fn connect(fs: &Fs) -> Result<(), Error> {
     fs.root.get_or_init(|| address);
     if let Some(contact) = &fs.contact {
         *fs::locked(&contact.root) = attributes::attr_of(root.inode, &root);
+        let _ = contact.heard.set(client.last_answer());
     }
-    fs.note_contact();
     Ok(())
 }
 

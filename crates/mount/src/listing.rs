@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use fuser::{Errno, FileType};
+use futures::FutureExt;
 use minfs_client::Node;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
@@ -88,10 +89,7 @@ impl Fs {
         if number == ROOT {
             // `df` opens the mount point, and must not wait for servers that are away.
             match &self.contact {
-                Some(contact) => contact
-                    .unless_quiet(self.store_closed())
-                    .await
-                    .unwrap_or_default(),
+                Some(contact) => _ = contact.unless_quiet(self.store_closed().map(Ok)).await,
                 None => self.store_closed().await,
             }
         }

@@ -1,7 +1,7 @@
 //! Keeps a personal mount from hanging while its servers cannot be reached, as when a laptop has left the office.
 //!
-//! The servers answer a renewal of the session twice a second, so their silence shows an outage. A request never fails
-//! only because it takes long.
+//! The servers answer a renewal of the session twice a second, so their silence shows an outage, and any answer ends
+//! it. A request never fails only because it takes long.
 //!
 //! - After [`QUIET`], `stat` and `statfs` of the mount point get their last answers, and new changes are held back.
 //! - After [`AWAY`], every call that needs a server fails with `EHOSTDOWN`.
@@ -11,9 +11,9 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use fuser::FileAttr;
-use minfs_client::{Kind, Node, Session};
-use tokio::sync::watch;
+use fuser::{Errno, FileAttr};
+use minfs_client::{Kind, Node};
+use tokio::sync::{SetOnce, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::attributes::attr_of;
@@ -35,8 +35,8 @@ const GRACE: Duration = Duration::from_millis(100);
 
 /// When a personal mount last heard from its servers, and what they said about its root.
 pub(crate) struct Contact {
-    /// `None` until the servers have answered once. The clock stands still while a laptop sleeps.
-    heard: watch::Sender<Option<Instant>>,
+    /// The time of the last answer. It is set once the mount knows its root. The clock stands still while a laptop sleeps.
+    pub(crate) heard: SetOnce<watch::Receiver<Instant>>,
     pub(crate) root: Mutex<FileAttr>,
     pub(crate) space: Mutex<Space>,
 }
@@ -48,14 +48,14 @@ impl Contact {
             ..Node::default()
         };
         Contact {
-            heard: watch::Sender::default(),
+            heard: SetOnce::new(),
             root: Mutex::new(attr_of(ROOT, &directory)),
             space: Mutex::default(),
         }
     }
 
     fn silence(&self) -> Duration {
-        self.heard.borrow().map_or(Duration::MAX, |heard| heard.elapsed())
+        self.heard.get().map_or(Duration::MAX, |at| at.borrow().elapsed())
     }
 
     async fn until_silent_for(&self, limit: Duration) {
@@ -73,47 +73,26 @@ impl Contact {
     /// Waits until a request may begin. None may before the mount knows its root. A change also waits during an outage,
     /// because once it is sent, it may take effect long after its call has failed.
     pub(crate) async fn admit(&self, is_change: bool) {
-        let is_open = |heard: &Option<Instant>| heard.is_some_and(|at| !is_change || at.elapsed() < QUIET);
-        if !is_open(&self.heard.borrow()) {
-            // This cannot fail, because `self` has the sender.
-            let _ = self.heard.subscribe().wait_for(is_open).await;
-        }
+        let mut heard = self.heard.wait().await.clone();
+        // This cannot fail, because the mount's client has the sender.
+        let _ = heard.wait_for(|at| !is_change || at.elapsed() < QUIET).await;
     }
 
-    /// Runs `work`. Returns `None` instead once the servers are silent.
-    pub(crate) async fn unless_quiet<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+    /// Runs `work`. Returns `None` instead once the servers are silent, or if they refuse the person's key.
+    pub(crate) async fn unless_quiet<T>(&self, work: impl Future<Output = Result<T>>) -> Option<Result<T>> {
         tokio::select! {
             biased;
             () = self.until_silent_for(QUIET) => None,
-            done = work => Some(done),
+            done = work => (!matches!(done, Err(Errno::EACCES))).then_some(done),
         }
     }
 }
 
 impl Fs {
-    /// Records that the servers have answered.
-    pub(crate) fn note_contact(&self) {
-        if let Some(contact) = &self.contact {
-            contact.heard.send_replace(Some(Instant::now()));
-        }
-    }
-
-    /// Records each renewal of `session` as an answer of the servers. Never returns.
-    pub(crate) async fn note_renewals(&self, session: &Session) {
-        let mut renewals = session.renewals();
-        while self.contact.is_some() && renewals.changed().await.is_ok() {
-            self.note_contact();
-        }
-        std::future::pending().await
-    }
-
     /// Asks the servers regularly, for a personal mount of the past, which has no session to renew. Never returns.
     pub(crate) async fn keep_contact(&self) {
         while self.contact.is_some() {
-            let answer = self.transfers.client().stat(&self.path).await;
-            if answer.err().is_none_or(|error| error.is_user_mistake()) {
-                self.note_contact();
-            }
+            let _ = self.transfers.client().stat(&self.path).await;
             sleep(QUIET / 3).await;
         }
         std::future::pending().await
@@ -148,9 +127,11 @@ mod tests {
         let contact = Contact::new();
         assert_eq!(contact.admit(false).now_or_never(), None);
         let began = Instant::now();
+        let (answered, heard) = watch::channel(began);
+        contact.heard.set(heard).unwrap();
         let answers = async {
             for _ in 0..=100 {
-                contact.heard.send_replace(Some(Instant::now()));
+                answered.send_replace(Instant::now());
                 sleep(Duration::from_secs(1)).await;
                 assert_eq!(contact.admit(true).now_or_never(), Some(()));
             }
@@ -161,6 +142,6 @@ mod tests {
             [false, true].map(|is_change| contact.admit(is_change).now_or_never()),
             [Some(()), None]
         );
-        assert_eq!(contact.unless_quiet(async { 1 }).await, None);
+        assert_eq!(contact.unless_quiet(async { Ok(1) }).await, None);
     }
 }

@@ -130,10 +130,6 @@ impl Fs {
             Err(error) => return Err(error.clone()),
         };
         self.sessions.link.send_replace(link);
-        // Until the root is known, requests must keep waiting.
-        if self.root.get().is_some() {
-            self.note_contact();
-        }
         opened.map(drop)
     }
 
@@ -144,7 +140,6 @@ impl Fs {
             if let Link::Open(session) = link {
                 tokio::select! {
                     () = session.ended() => (),
-                    () = self.note_renewals(&session) => (),
                     () = self.keep_pins(&session) => (),
                     () = self.leases.follow(&session, &description) => (),
                 }
