@@ -101,12 +101,15 @@ class LikeMinio(unittest.TestCase):
 
     def test_a_user_can_be_limited_to_actions_and_sees_no_history(self):
         bucket, url = self.bucket(like_minio=True)
-        key = self.site.add_user("limited", f"write /{bucket}")
-        for actions, status in [(["PutObject", "s3:ListBucketVersions"], 403), (["*"], 204)]:
+        other, other_url = self.bucket()
+        key = self.site.add_user("limited", f"write /{bucket}", f"read /{other}")
+        self.site.minfs("ln", "-s", f"/{bucket}/a b", f"/{other}/link")
+        for actions, status, behind_link in [(["PutObject", "s3:ListBucketVersions"], 403, 403), (["*"], 204, 200)]:
             self.site.minfs("apply", saved({"users": {"limited": {"s3_actions": {bucket: actions}}}}))
             servers.until("the list applies", lambda status=status: send_signed("DELETE", f"{url}/a%20b?tagging=", key=key)[0] == status)
             self.assertEqual(send_signed("PUT", f"{url}/a%20b", {"x-amz-tagging": "a=b"}, b"new", key=key)[0], 200)
             self.assertEqual(send_signed("GET", f"{url}?versions=", key=key)[2].count(b"<Version>"), 1)
+            self.assertEqual(send_signed("GET", f"{other_url}/link", key=key)[0], behind_link)
 
     def test_variables_and_data_of_minio_are_named(self):
         self.assertIn("MINIO_DOMAIN has no effect: use --domain", (servers.WORK / "servers.log").read_text())
