@@ -393,10 +393,10 @@ impl Backend {
             return Err(wrong);
         };
         let mut secret = self.secret_of(token.user(), token.key())?;
-        // Failed attempts are counted per address and key, and all unknown keys share one counter. A mount whose key
-        // was deleted keeps sending its token. That must not lock out the other mounts on the same machine, or they
-        // would lose their sessions.
-        let key = if secret.is_some() { token.key() } else { "" };
+        // Failed attempts are counted per address and key, so that one wrong token locks out no other mount on the same
+        // machine. An unknown key is not counted: it has no secret to guess, and a mount whose key was deleted must be
+        // told so, or it would wait and try again.
+        let (key, address) = (token.key(), address.filter(|_| secret.is_some()));
         if address.is_some_and(|address| self.guesses.are_too_many_at(address, key)) {
             return Err(Failure::TooManyGuesses);
         }

@@ -737,14 +737,18 @@ async fn wrong_tokens_lock_out_no_other_key() {
     let secured = Secured::start().await;
     let right = Shown::Token(secured.token("anna", "K1").await.to_string());
     secured.token("anna", "K2").await;
-    for key in ["K2", "DELETED"] {
+    let code = async |key| {
         let wrong = Shown::Token(Token::new("anna", key, "old").to_string());
-        until("it is not looked at", async || {
-            secured.code(&wrong, Rpc::Stat, "/a").await == Code::ResourceExhausted
-        })
-        .await;
-        assert_eq!(secured.code(&right, Rpc::Stat, "/a").await, Code::Ok, "{key}");
+        secured.code(&wrong, Rpc::Stat, "/a").await
+    };
+    until("it is not looked at", async || {
+        code("K2").await == Code::ResourceExhausted
+    })
+    .await;
+    for _ in 0..15 {
+        assert_eq!(code("DELETED").await, Code::Unauthenticated);
     }
+    assert_eq!(secured.code(&right, Rpc::Stat, "/a").await, Code::Ok);
 }
 
 #[actix::test]
