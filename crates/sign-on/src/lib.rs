@@ -34,8 +34,7 @@ pub use minfs_client::keys::is_person;
 use minfs_client::keys::{Holder, Rules, TemporaryKey, now_seconds};
 use minfs_client::proto::admin::{SetSignOnRulesRequest, SignInRequest, SignOnRules};
 use minfs_client::proto::metadata::GATEWAY_ITSELF;
-use minfs_client::proto::v1::Reason;
-use minfs_client::{Client, Error, NewKey};
+use minfs_client::{Client, Error, NewKey, until_format_is_raised};
 use minfs_daemon::record::{AuditEvent, Author, Recorder};
 use serde_json::{Map, Value};
 use tokio::sync::OnceCell;
@@ -184,18 +183,8 @@ impl SignOn {
     }
 
     async fn store(&self, client: &Client) -> Result<(), Error> {
-        let began = std::time::Instant::now();
-        let store = async || loop {
-            match client.set_sign_on_rules(self.request(false)).await {
-                // A server that has just started for the first time, or after an upgrade, is about to raise its format.
-                Err(why)
-                    if why.reason() == Some(Reason::FormatNotRaised) && began.elapsed() < STORED_WITHIN =>
-                {
-                    tokio::time::sleep(STORED_WITHIN / 50).await;
-                }
-                stored => return stored.map(drop),
-            }
-        };
+        let attempt = || client.set_sign_on_rules(self.request(false));
+        let store = async || until_format_is_raised(STORED_WITHIN, attempt).await.map(drop);
         self.stored.get_or_try_init(store).await.copied()
     }
 

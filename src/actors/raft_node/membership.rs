@@ -140,21 +140,13 @@ pub struct Membership {
     logged: BTreeMap<String, Instant>,
 }
 
-/// Completes when this node becomes the leader while its new address is not yet recorded. In all other cases it never
-/// completes. Such a leader must record its move at once, because doing so skips block numbers that its first
-/// allocations would otherwise use.
-async fn until_leader_after_move(raft: &Raft, me: &Peer) {
-    let metrics = raft.metrics().borrow_watched().clone();
-    let recorded = metrics.membership_config.membership().get_node(&metrics.id);
-    let has_moved = recorded.is_some_and(|node| node.raft_addr != me.raft_addr);
-    let waits = has_moved && metrics.state != ServerState::Leader;
-    if !waits
-        || raft
-            .wait(None)
-            .state(ServerState::Leader, "a move")
-            .await
-            .is_err()
-    {
+/// Completes when this node becomes the leader, and never if it already leads. A new leader checks the membership at
+/// once, because its first commands may need a raised format. Also, recording its move to a new address skips block
+/// numbers that its first allocations would otherwise use.
+async fn until_elected(raft: &Raft) {
+    let was_leader = raft.metrics().borrow_watched().state == ServerState::Leader;
+    let changes = raft.wait(None);
+    if was_leader || changes.state(ServerState::Leader, "election").await.is_err() {
         std::future::pending().await
     }
 }
@@ -196,7 +188,7 @@ impl Membership {
             let next_check = tokio::time::Instant::now() + CHECK_INTERVAL;
             let request = tokio::select! {
                 request = timeout_at(next_check, self.ports.requests.recv()) => request,
-                () = until_leader_after_move(&self.raft, &self.me) => continue,
+                () = until_elected(&self.raft) => continue,
             };
             match request {
                 Ok(Some(request)) => self.answer(request).await,
