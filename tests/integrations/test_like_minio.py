@@ -103,6 +103,7 @@ class LikeMinio(unittest.TestCase):
         bucket, url = self.bucket(like_minio=True)
         other, other_url = self.bucket()
         key = self.site.add_user("limited", f"write /{bucket}", f"read /{other}")
+        writer = self.site.add_user("unlimited", "write /")
         self.site.minfs("ln", "-s", f"/{bucket}/a b", f"/{other}/link")
         for actions, status, behind_link in [(["PutObject", "s3:ListBucketVersions"], 403, 403), (["*"], 204, 200)]:
             self.site.minfs("apply", saved({"users": {"limited": {"s3_actions": {bucket: actions}}}}))
@@ -110,6 +111,7 @@ class LikeMinio(unittest.TestCase):
             self.assertEqual(send_signed("PUT", f"{url}/a%20b", {"x-amz-tagging": "a=b"}, b"new", key=key)[0], 200)
             self.assertEqual(send_signed("GET", f"{url}?versions=", key=key)[2].count(b"<Version>"), 1)
             self.assertEqual(send_signed("GET", f"{other_url}/link", key=key)[0], behind_link)
+            self.assertEqual(b"s3_actions" in send_signed("DELETE", url, key=writer)[2], status == 403)
 
     def test_variables_and_data_of_minio_are_named(self):
         self.assertIn("MINIO_DOMAIN has no effect: use --domain", (servers.WORK / "servers.log").read_text())

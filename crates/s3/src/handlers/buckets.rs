@@ -123,7 +123,16 @@ pub(crate) async fn delete_bucket(
     call: &Call,
     request: S3Request<DeleteBucketInput>,
 ) -> S3Result<S3Response<DeleteBucketOutput>> {
-    buckets::delete_bucket(&call.session, &request.input.bucket).await?;
+    let bucket = &request.input.bucket;
+    let settings = buckets::settings_of(&call.session, bucket).await?;
+    // Grants outlast the bucket, so in a new bucket of this name these users could do more.
+    if !settings.access.stored.limited.is_empty() {
+        return Err(s3_error!(
+            InvalidBucketState,
+            "users have s3_actions in this bucket: end them first, see `minfs apply`"
+        ));
+    }
+    buckets::delete_bucket(&call.session, bucket).await?;
     Ok(S3Response::with_status(
         DeleteBucketOutput {},
         http::StatusCode::NO_CONTENT,
