@@ -12,7 +12,7 @@ use minfs_security::Token;
 
 use super::Result;
 use super::client::Client;
-use super::{rpc, until_format_is_raised};
+use super::rpc;
 
 /// A new key of a user. S3 clients call the two parts access key id and secret access key.
 #[derive(Clone, PartialEq, Eq)]
@@ -102,10 +102,7 @@ impl Client {
                 change: Some(change),
             }),
         };
-        let attempt = || rpc::change_user(self, request.clone());
-        until_format_is_raised(self.timeout() / 10, attempt)
-            .await
-            .map(drop)
+        rpc::change_user(self, request).await.map(drop)
     }
 
     /// Lists all users. A caller who is not an administrator of the cluster sees only its own user.

@@ -13,9 +13,10 @@ use minfs_state::domain::command::{
 };
 use minfs_state::domain::formats::{WITH_CODED_WRITES, WITH_FACTOR_OF_EDITS, WITH_LIMITS, WITH_OBJECT_LOCK};
 use minfs_state::domain::state::Tenure;
-use minfs_state::encoding::{drop_newer_fields, encode_batch, format_of};
+use minfs_state::encoding::{OLDEST_FORMAT, drop_newer_fields, encode_batch, format_of};
 
 use super::consensus::{ReadIndexError, WriteError};
+use super::messages::ProposeError;
 use super::proposals::Proposal;
 use super::{READ_ROUND_TIMEOUT, RaftNodeActor};
 use crate::raft_node::settings::ReadMode;
@@ -23,6 +24,9 @@ use crate::unix_ms;
 
 /// How many log entries are written at a time. The next batch fills meanwhile.
 const ENTRIES_IN_FLIGHT: usize = 4;
+
+/// How long the leader of a new cluster may need to admit the members and raise the format.
+const RAISED_WITHIN_MS: u64 = 10_000;
 
 /// Files of up to this many bytes in one request are placed on the same DataServers, so that the client can send their
 /// blocks in one call.
@@ -60,10 +64,14 @@ impl SharedPlan {
 }
 
 /// Refuses a command in a format that some member cannot read yet, because that member would stop at this log entry.
-fn check_format(command: &Command, readable: u32) -> Result<(), Refusal> {
-    match format_of(command) <= readable {
-        true => Ok(()),
-        false => Err(refusals::format_not_raised().into()),
+/// A new cluster begins in the oldest format, so a leader that has led for only `leads_ms` has the caller try again.
+fn check_format(command: &Command, readable: u32, leads_ms: u64) -> Result<(), ProposeError> {
+    if format_of(command) <= readable {
+        Ok(())
+    } else if readable == OLDEST_FORMAT && leads_ms < RAISED_WITHIN_MS {
+        Err(ProposeError::Unavailable("the cluster is starting".to_owned()))
+    } else {
+        Err(ProposeError::Refused(refusals::format_not_raised().into()))
     }
 }
 
@@ -80,7 +88,7 @@ impl RaftNodeActor {
                 drop_newer_fields(command, format);
                 command.max_file_size =
                     (format >= WITH_LIMITS && command.op.decides_size()).then_some(max_file_size);
-                check_format(command, format)?;
+                check_format(command, format, ms)?;
                 let mut shared = SharedPlan::default();
                 let returned = match &command.op {
                     Op::Session(group) => group.returned.clone(),

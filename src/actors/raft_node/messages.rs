@@ -96,7 +96,7 @@ pub enum ProposeError {
     Unknown(String),
     /// The leader refused the command before it entered the log. Nothing was changed.
     #[error("{0}")]
-    Refused(Refusal),
+    Refused(#[from] Refusal),
     /// Too many proposals wait. Nothing was changed.
     #[error("too many proposals in flight")]
     Overloaded,

@@ -10,7 +10,7 @@ use std::collections::{HashMap, VecDeque};
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
-use minfs_state::domain::command::{Command, Op, Refusal};
+use minfs_state::domain::command::{Command, Op};
 use minfs_state::storage::costs::Cost;
 
 use super::messages::ProposeError;
@@ -133,7 +133,7 @@ impl Queue {
     pub fn next_batch(
         &mut self,
         now: Instant,
-        mut prepare: impl FnMut(&mut Command) -> Result<(), Refusal>,
+        mut prepare: impl FnMut(&mut Command) -> Result<(), ProposeError>,
     ) -> Vec<Proposal> {
         let (mut batch, mut skipped) = (Batch::default(), Vec::new());
         while !batch.is_full
@@ -195,7 +195,7 @@ impl Queue {
         most: usize,
         batch: &mut Batch,
         now: Instant,
-        prepare: &mut impl FnMut(&mut Command) -> Result<(), Refusal>,
+        prepare: &mut impl FnMut(&mut Command) -> Result<(), ProposeError>,
     ) {
         let Some(own) = self.waiting.get_mut(caller) else {
             return;
@@ -216,8 +216,8 @@ impl Queue {
             if !is_wanted {
                 continue;
             }
-            if let Err(refusal) = prepare(&mut proposal.command) {
-                proposal.reject(ProposeError::Refused(refusal));
+            if let Err(error) = prepare(&mut proposal.command) {
+                proposal.reject(error);
                 continue;
             }
             batch.operations = operations;

@@ -573,10 +573,12 @@ async fn content_is_taken_only_if_enough_data_servers_can_take_it() {
 async fn a_command_that_some_member_cannot_read_is_refused() {
     let mut fixture = fixture(ReadMode::Linearizable);
     fixture.lead(1).await;
-    let new = UpkeepOp::RaiseFormat { format: FORMAT };
-    let refused = fixture.propose(proposal_of(new.into()));
-    let refused = refused.await.unwrap_err().to_string();
-    assert!(refused.contains("upgrade the others first"), "{refused}");
+    for (format, why) in [(OLDEST_FORMAT, "is starting"), (FORMAT - 1, "upgrade the others")] {
+        fixture.format.send_replace(format);
+        let new = UpkeepOp::RaiseFormat { format: FORMAT };
+        let refused = fixture.propose(proposal_of(new.into())).await.unwrap_err();
+        assert!(refused.to_string().contains(why), "{refused}");
+    }
     assert!(fixture.writes.try_recv().is_err(), "nothing is changed");
 }
 
