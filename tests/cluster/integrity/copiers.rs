@@ -86,9 +86,7 @@ impl Copier {
             Copier::Drain => drop(doors.run(&["node", "drain", "--no-wait", "ds-0"]).await.unwrap()),
             Copier::Rebalancing => site.start_data_server(SERVERS),
             Copier::Coding => site.set_coding(true).await,
-            Copier::Scrub => {}
-            // This fails, because all links flip.
-            Copier::Restore => drop(doors.run(&["backup", "repair", "./backup"]).await),
+            Copier::Scrub | Copier::Restore => {}
         }
     }
 
@@ -190,6 +188,10 @@ async fn cells(copier: Copier, fault: Fault, former: Option<&Path>, table: &mut 
     copier.begin(&mut site, &doors).await;
     if let Fault::Flips(way) = fault {
         until("bits flip", EVENTUALLY, async || {
+            // This fails while links flip. It is repeated, because the restarted DataServers may take no block yet.
+            if copier == Copier::Restore {
+                drop(doors.run(&["backup", "repair", "./backup"]).await);
+            }
             (site.flipped() >= 3).then_some(())
         })
         .await;
