@@ -107,11 +107,12 @@ class Journey(unittest.TestCase):
         self.assertEqual(application(site.endpoint), application(url))
 
         def allowed(endpoint, user):
-            s3 = client("s3", endpoint, (user, "password"))
             calls = [(call, bucket, {"Key": key}) for call in ("get_object", "put_object", "delete_object_tagging")
                      for bucket, key in [("other", "a"), ("photos", "uploads/a.jpg")]]
             calls += [(call, "other", {}) for call in ("list_objects", "list_object_versions", "delete_bucket_lifecycle")]
-            return {(call, bucket) for call, bucket, more in calls if code_of(getattr(s3, call), Bucket=bucket, **more) is None}
+            # Each call has its own client, because MinIO sometimes resets a connection that is used again.
+            return {(call, bucket) for call, bucket, more in calls
+                    if code_of(getattr(client("s3", endpoint, (user, "password")), call), Bucket=bucket, **more) is None}
 
         for user in ("shop-user", "admin", "reader", "gone", "service"):
             self.assertLessEqual(allowed(site.endpoint, user), allowed(url, user), user)
