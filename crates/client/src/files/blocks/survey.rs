@@ -118,12 +118,7 @@ impl Files {
             if witnesses == Witnesses::Reachable && !sources.iter().all(has_failed) {
                 sources.retain(|source| !has_failed(source));
             }
-            let answers = join_all(
-                sources
-                    .iter()
-                    .map(|source| self.data_servers.checksum_of(block, source)),
-            )
-            .await;
+            let answers = self.data_servers.checksums_of(block, &sources).await;
             let found = Vec::from_iter(answers.iter().flatten().copied());
             if found.iter().any(|crc32c| *crc32c != found[0]) {
                 let why = format!("the replicas of block {id} differ: run `minfs fsck --deep`");
@@ -153,12 +148,7 @@ impl Files {
     pub fn stated_checksums<'a>(&'a self, block: &'a Block) -> BoxFuture<'a, Statements> {
         Box::pin(async move {
             let sources = sources(block);
-            let answers = join_all(
-                sources
-                    .iter()
-                    .map(|source| self.data_servers.checksum_of(block, source)),
-            )
-            .await;
+            let answers = self.data_servers.checksums_of(block, &sources).await;
             let mut found = Statements::default();
             for (source, answer) in sources.iter().zip(answers) {
                 match answer {
@@ -182,12 +172,7 @@ impl Files {
         Box::pin(async move {
             let mut sources = sources(block);
             sources.retain(|source| !is_gone(source.number, source.addr));
-            let answers = join_all(
-                sources
-                    .iter()
-                    .map(|source| self.data_servers.checksum_of(block, source)),
-            )
-            .await;
+            let answers = self.data_servers.checksums_of(block, &sources).await;
             let matching = answers
                 .iter()
                 .flatten()
@@ -222,6 +207,10 @@ impl Files {
 }
 
 impl DataServers {
+    async fn checksums_of(&self, block: &Block, sources: &[Source<'_>]) -> Vec<Result<u32, ReadFailure>> {
+        join_all(sources.iter().map(|source| self.checksum_of(block, source))).await
+    }
+
     async fn checksum_of(&self, block: &Block, source: &Source<'_>) -> Result<u32, ReadFailure> {
         if source.addr.is_empty() {
             return Err(ReadFailure::NotFound);
