@@ -29,7 +29,7 @@ def listing(site):
     return {it["Key"]: (it["Size"], it["ETag"].strip('"')) for page in pages for it in page.get("Contents", []) if it["Key"][-1] != "/"}
 
 
-def every_byte_is_there(site):
+def every_byte_is_there(site, lost_host=None):
     ledger, s3 = site.ledger, site.s3()
     ledger.compare("the command", downloaded(site))
     ledger.compare("the command of the last release", downloaded(site, site.former / "minfs"))
@@ -37,6 +37,9 @@ def every_byte_is_there(site):
         ledger.compare(mount.name, tree(mount.point / "work"))
     ledger.compare("S3", {f"/work/{key}": digest(s3.get_object(Bucket="work", Key=key)["Body"].read()) for key in listing(site)})
     certain = sorted(path for path, allowed in ledger.files.items() if not allowed & {None, ANYTHING})
+    # The Java SDK tries only the first address of a block, so it must wait until the missing heartbeats are noticed.
+    until("the cluster has noticed the lost host", lambda: lost_host is None or not any(
+        it["alive"] and it["address"].startswith(f"{lost_host}:") for it in site.json("cluster")["data_servers"]))
     for path in site.dice.sample(certain, min(len(certain), 40)):
         assert digest(site.old_contract.get(path)) in ledger.files[path], f"the old contract: {path} differs"
     for (key, version), wanted in ledger.versions.items():

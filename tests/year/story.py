@@ -195,7 +195,7 @@ def loses_a_host(site):
     site.old_addresses.remove(f"{lost.name}:11090")
     site.wait_for_writes(10)
     with site.still():
-        checks.every_byte_is_there(site)
+        checks.every_byte_is_there(site, lost.name)
         assert site.tolerance()["hosts"] == 0
     # m4 takes the place of its MetaServer.
     m4 = site.hosts[-1]
