@@ -240,7 +240,7 @@ for n in range(first, end):
     write_deltalake(table, pyarrow.table({"n": [n]}), mode="append", storage_options=options, commit_properties=retries)
 if len(sys.argv) > 3:
     read = DeltaTable(table, storage_options=options)
-    assert (read.version(), sorted(read.to_pyarrow_table()["n"].to_pylist())) == (end - 1, list(range(end)))
+    assert (read.version(), sorted(read.to_pyarrow_table(engine="datafusion")["n"].to_pylist())) == (end - 1, list(range(end)))
 PYTHON
     "$programs/delta/bin/python" append.py 0 1
     "$programs/delta/bin/python" append.py 1 31 &
