@@ -59,129 +59,67 @@ pub struct HeartbeatRequest {
     pub process: u64,
 }
 
-/// The field names by tag, from 1 on, for decoding errors.
-const FIELDS: [&str; 15] = [
-    "data_server_id",
-    "data_server_addr",
-    "block_count",
-    "free_space",
-    "block_ids_report",
-    "total_capacity",
-    "corrupt_block_ids",
-    "cluster_id",
-    "leaving",
-    "connection",
-    "zone",
-    "disk_failure",
-    "blank",
-    "assembles",
-    "process",
-];
+/// The codec of a `repeated uint64`, under the names that the other codecs use.
+mod packed {
+    pub(super) use prost::encoding::uint64::{
+        encode_packed as encode, encoded_len_packed as encoded_len, merge_repeated as merge,
+    };
+}
 
-impl Message for HeartbeatRequest {
-    fn encode_raw(&self, buf: &mut impl BufMut) {
-        if !self.data_server_id.is_empty() {
-            string::encode(1, &self.data_server_id, buf);
-        }
-        if !self.data_server_addr.is_empty() {
-            string::encode(2, &self.data_server_addr, buf);
-        }
-        for (tag, number) in [(3, &self.block_count), (4, &self.free_space)] {
-            if *number != 0 {
-                uint64::encode(tag, number, buf);
+fn is_set<T: Default + PartialEq>(value: &T) -> bool {
+    *value != T::default()
+}
+
+/// Implements `Message` from the tag, the name and the codec of each field. As in proto3, a default value is not sent.
+macro_rules! fields {
+    ($($tag:literal $name:ident: $codec:ident,)*) => {
+        impl Message for HeartbeatRequest {
+            fn encode_raw(&self, buf: &mut impl BufMut) {
+                $(if is_set(&self.$name) {
+                    $codec::encode($tag, &self.$name, buf);
+                })*
+            }
+
+            fn merge_field(&mut self, tag: u32, wire: WireType, buf: &mut impl Buf, ctx: DecodeContext) -> Merged {
+                let (merged, name) = match tag {
+                    $($tag => ($codec::merge(wire, &mut self.$name, buf, ctx), stringify!($name)),)*
+                    _ => return prost::encoding::skip_field(wire, tag, buf, ctx),
+                };
+                merged.map_err(|mut error| {
+                    error.push("HeartbeatRequest", name);
+                    error
+                })
+            }
+
+            fn encoded_len(&self) -> usize {
+                0 $(+ if is_set(&self.$name) { $codec::encoded_len($tag, &self.$name) } else { 0 })*
+            }
+
+            fn clear(&mut self) {
+                *self = HeartbeatRequest::default();
             }
         }
-        self.block_ids_report.encode(5, buf);
-        if self.total_capacity != 0 {
-            uint64::encode(6, &self.total_capacity, buf);
-        }
-        uint64::encode_packed(7, &self.corrupt_block_ids, buf);
-        if !self.cluster_id.is_empty() {
-            string::encode(8, &self.cluster_id, buf);
-        }
-        if self.leaving {
-            bool::encode(9, &self.leaving, buf);
-        }
-        if self.connection != 0 {
-            uint64::encode(10, &self.connection, buf);
-        }
-        if !self.zone.is_empty() {
-            string::encode(11, &self.zone, buf);
-        }
-        if !self.disk_failure.is_empty() {
-            string::encode(12, &self.disk_failure, buf);
-        }
-        if self.blank {
-            bool::encode(13, &self.blank, buf);
-        }
-        if self.assembles {
-            bool::encode(14, &self.assembles, buf);
-        }
-        if self.process != 0 {
-            uint64::encode(15, &self.process, buf);
-        }
-    }
+    };
+}
 
-    fn merge_field(
-        &mut self,
-        tag: u32,
-        wire_type: WireType,
-        buf: &mut impl Buf,
-        ctx: DecodeContext,
-    ) -> Result<(), DecodeError> {
-        let merged = match tag {
-            1 => string::merge(wire_type, &mut self.data_server_id, buf, ctx),
-            2 => string::merge(wire_type, &mut self.data_server_addr, buf, ctx),
-            3 => uint64::merge(wire_type, &mut self.block_count, buf, ctx),
-            4 => uint64::merge(wire_type, &mut self.free_space, buf, ctx),
-            5 => self.block_ids_report.merge(wire_type, buf, ctx),
-            6 => uint64::merge(wire_type, &mut self.total_capacity, buf, ctx),
-            7 => uint64::merge_repeated(wire_type, &mut self.corrupt_block_ids, buf, ctx),
-            8 => string::merge(wire_type, &mut self.cluster_id, buf, ctx),
-            9 => bool::merge(wire_type, &mut self.leaving, buf, ctx),
-            10 => uint64::merge(wire_type, &mut self.connection, buf, ctx),
-            11 => string::merge(wire_type, &mut self.zone, buf, ctx),
-            12 => string::merge(wire_type, &mut self.disk_failure, buf, ctx),
-            13 => bool::merge(wire_type, &mut self.blank, buf, ctx),
-            14 => bool::merge(wire_type, &mut self.assembles, buf, ctx),
-            15 => uint64::merge(wire_type, &mut self.process, buf, ctx),
-            _ => return prost::encoding::skip_field(wire_type, tag, buf, ctx),
-        };
-        merged.map_err(|mut error| {
-            error.push("HeartbeatRequest", FIELDS[tag as usize - 1]);
-            error
-        })
-    }
+type Merged = Result<(), DecodeError>;
 
-    fn encoded_len(&self) -> usize {
-        let text = |tag, text: &String| match text.is_empty() {
-            true => 0,
-            false => string::encoded_len(tag, text),
-        };
-        let number = |tag, number: u64| match number {
-            0 => 0,
-            _ => uint64::encoded_len(tag, &number),
-        };
-        text(1, &self.data_server_id)
-            + text(2, &self.data_server_addr)
-            + number(3, self.block_count)
-            + number(4, self.free_space)
-            + self.block_ids_report.encoded_len(5)
-            + number(6, self.total_capacity)
-            + uint64::encoded_len_packed(7, &self.corrupt_block_ids)
-            + text(8, &self.cluster_id)
-            + number(9, u64::from(self.leaving))
-            + number(10, self.connection)
-            + text(11, &self.zone)
-            + text(12, &self.disk_failure)
-            + number(13, u64::from(self.blank))
-            + number(14, u64::from(self.assembles))
-            + number(15, self.process)
-    }
-
-    fn clear(&mut self) {
-        *self = HeartbeatRequest::default();
-    }
+fields! {
+    1 data_server_id: string,
+    2 data_server_addr: string,
+    3 block_count: uint64,
+    4 free_space: uint64,
+    5 block_ids_report: BlockIds,
+    6 total_capacity: uint64,
+    7 corrupt_block_ids: packed,
+    8 cluster_id: string,
+    9 leaving: bool,
+    10 connection: uint64,
+    11 zone: string,
+    12 disk_failure: string,
+    13 blank: bool,
+    14 assembles: bool,
+    15 process: uint64,
 }
 
 /// An encoded `repeated uint64`. Two lists are equal if their ids have the same encoding, however the lists
@@ -227,39 +165,29 @@ impl BlockIds {
         self.packed.iter().chain(&self.more)
     }
 
-    fn encode(&self, tag: u32, buf: &mut impl BufMut) {
-        if self.encoded_bytes() > 0 {
-            encode_key(tag, WireType::LengthDelimited, buf);
-            encode_varint(self.encoded_bytes() as u64, buf);
-            buf.put_slice(&self.packed);
-            buf.put_slice(&self.more);
-        }
+    fn encode(tag: u32, ids: &Self, buf: &mut impl BufMut) {
+        encode_key(tag, WireType::LengthDelimited, buf);
+        encode_varint(ids.encoded_bytes() as u64, buf);
+        buf.put_slice(&ids.packed);
+        buf.put_slice(&ids.more);
     }
 
-    fn encoded_len(&self, tag: u32) -> usize {
-        match self.encoded_bytes() {
-            0 => 0,
-            len => key_len(tag) + encoded_len_varint(len as u64) + len,
-        }
+    fn encoded_len(tag: u32, ids: &Self) -> usize {
+        key_len(tag) + encoded_len_varint(ids.encoded_bytes() as u64) + ids.encoded_bytes()
     }
 
-    fn merge(
-        &mut self,
-        wire_type: WireType,
-        buf: &mut impl Buf,
-        ctx: DecodeContext,
-    ) -> Result<(), DecodeError> {
-        if wire_type == WireType::LengthDelimited && self.encoded_bytes() == 0 {
+    fn merge(wire_type: WireType, ids: &mut Self, buf: &mut impl Buf, ctx: DecodeContext) -> Merged {
+        if wire_type == WireType::LengthDelimited && ids.encoded_bytes() == 0 {
             let mut packed = Bytes::new();
             prost::encoding::bytes::merge(wire_type, &mut packed, buf, ctx)?;
             check(&packed)?;
-            self.packed = packed;
+            ids.packed = packed;
             return Ok(());
         }
         let mut numbers = Vec::new();
         uint64::merge_repeated(wire_type, &mut numbers, buf, ctx)?;
         for number in numbers {
-            encode_varint(number, &mut self.more);
+            encode_varint(number, &mut ids.more);
         }
         Ok(())
     }

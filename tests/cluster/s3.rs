@@ -135,10 +135,8 @@ async fn requests_are_understood_as_http_and_aws_say_or_refused() {
 
     // A gateway applies the lifecycle rules when it starts, bucket by bucket.
     let gateway = Gateway::start(&servers, &[]);
-    until("the right rule is applied", EVENTUALLY, async || {
-        matches!(client.stat("/then/old").await, Err(Error::NotFound(_))).then_some(())
-    })
-    .await;
+    let has_expired = async || client.find("/then/old").await.ok()?.is_none().then_some(());
+    until("the right rule is applied", EVENTUALLY, has_expired).await;
     let left = client.list("/stored").await.unwrap();
     assert_eq!(left.iter().map(|node| &node.name).collect::<Vec<_>>(), ["kept"]);
     if let Some(mut command) = python(&gateway, "tests/s3/protocol.py") {

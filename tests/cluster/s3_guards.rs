@@ -1,6 +1,6 @@
 //! The S3 gateway and a user who sends too much, or has stored what no gateway would.
 
-use minfs_client::{Client, Error};
+use minfs_client::Client;
 use serde_json::{Value, json};
 
 use crate::s3::{cluster_of, python};
@@ -85,10 +85,8 @@ async fn no_request_and_no_stored_value_harms_the_gateway() {
 
     // A gateway applies the lifecycle rules when it starts, bucket by bucket.
     let gateway = Gateway::start(&servers, &[]);
-    until("the rules are applied", EVENTUALLY, async || {
-        matches!(client.stat("/then/old").await, Err(Error::NotFound(_))).then_some(())
-    })
-    .await;
+    let has_expired = async || client.find("/then/old").await.ok()?.is_none().then_some(());
+    until("the rules are applied", EVENTUALLY, has_expired).await;
     client.stat("/then/kept").await.unwrap();
     if let Some(mut command) = python(&gateway, "tests/s3/guards.py") {
         run_ok(

@@ -102,10 +102,8 @@ async fn lifecycle_rules_count_from_when_a_version_was_stored_or_replaced() {
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
     ];
     let ahead = Gateway::start_with(&servers, &[], &environment);
-    until("the rule of the last bucket is applied", EVENTUALLY, async || {
-        matches!(client.stat("/then/old").await, Err(Error::NotFound(_))).then_some(())
-    })
-    .await;
+    let has_expired = async || client.find("/then/old").await.ok()?.is_none().then_some(());
+    until("the rule of the last bucket is applied", EVENTUALLY, has_expired).await;
     drop(ahead);
     steps(&gateway, &["nothing_has_expired"]);
 

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::codegen::BoxStream;
 use tonic::transport::Channel;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, Streaming};
 
 use minfs_proto::admin::admin_service_server::{AdminService, AdminServiceServer};
 use minfs_proto::admin::*;
@@ -208,7 +208,7 @@ impl MetaServerService for Handler {
         finalize_write(FinalizeWriteRequest) -> SimpleResponse;
         get_cluster_info(GetClusterInfoRequest) -> GetClusterInfoResponse;
         get_replication_info(GetReplicationInfoRequest) -> GetReplicationInfoResponse;
-        sync_wal(tonic::Streaming<LogEntry>) -> SimpleResponse;
+        sync_wal(Streaming<LogEntry>) -> SimpleResponse;
         request_wal_sync(RequestWalSyncRequest) -> Self::RequestWALSyncStream;
     }
 }
@@ -348,14 +348,7 @@ pub fn write_and_wait(
 }
 
 pub async fn read(peer: &Peer, block_id: u64) -> Result<Vec<u8>, Status> {
-    let mut stream = peer
-        .clone()
-        .read_block(ReadBlockRequest {
-            block_id,
-            ..ReadBlockRequest::default()
-        })
-        .await?
-        .into_inner();
+    let mut stream = begin_read(peer, block_id).await?;
     let mut data = Vec::new();
     while let Some(message) = stream.message().await? {
         assert!(message.chunk_data.len() <= 64 << 10);
@@ -436,4 +429,13 @@ pub fn unfinished(dir: &Path) -> usize {
     entries
         .filter(|entry| entry.as_ref().unwrap().path().is_file())
         .count()
+}
+
+/// Begins to read a block through the contract's streaming call.
+pub async fn begin_read(peer: &Peer, block_id: u64) -> Result<Streaming<ReadBlockResponse>, Status> {
+    let request = ReadBlockRequest {
+        block_id,
+        ..ReadBlockRequest::default()
+    };
+    Ok(peer.clone().read_block(request).await?.into_inner())
 }

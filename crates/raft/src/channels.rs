@@ -20,7 +20,7 @@ use hyper_util::rt::TokioIo;
 use minfs_net::dial;
 use minfs_proto::address::HostPort;
 use minfs_security::{Expected, Role, Stream, Tls};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, Join, ReadBuf, ReadHalf, WriteHalf};
 use tokio::time::timeout;
 use tonic::codegen::http::Uri;
 use tonic::transport::{Channel, Endpoint};
@@ -220,7 +220,7 @@ async fn connect(
     tls: Tls,
     peer: String,
     class: ConnectionClass,
-) -> io::Result<PeerSocket> {
+) -> io::Result<Join<PeerReader, WriteHalf<Stream>>> {
     if class == ConnectionClass::Control {
         // If there was an earlier control connection, it has broken, so the peer may be dead. Close the bulk
         // connections too, instead of waiting for their long ping timeout.
@@ -247,7 +247,8 @@ async fn connect(
                 addresses.open.insert((peer, class), (address, open));
                 // The address may have changed since it was looked up.
                 addresses.close_outdated();
-                return Ok(PeerSocket { stream, closed });
+                let (stream, writer) = tokio::io::split(stream);
+                return Ok(tokio::io::join(PeerReader { stream, closed }, writer));
             }
             Ok(Err(error)) => (error.kind(), error.to_string()),
             Err(_) => (io::ErrorKind::TimedOut, "no answer".to_owned()),
@@ -257,14 +258,14 @@ async fn connect(
     Err(failure)
 }
 
-/// The socket of a connection. Reading fails as soon as the peer has another address.
-struct PeerSocket {
-    stream: Stream,
+/// The receiving half of a connection. Reading fails as soon as the peer has another address.
+struct PeerReader {
+    stream: ReadHalf<Stream>,
     /// Completes when [`Addresses::open`] drops the connection.
     closed: oneshot::Receiver<()>,
 }
 
-impl AsyncRead for PeerSocket {
+impl AsyncRead for PeerReader {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -275,31 +276,5 @@ impl AsyncRead for PeerSocket {
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, why)));
         }
         Pin::new(&mut self.stream).poll_read(cx, buf)
-    }
-}
-
-impl AsyncWrite for PeerSocket {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        pieces: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, pieces)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }

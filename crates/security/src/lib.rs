@@ -39,6 +39,7 @@ pub mod tickets;
 mod tls;
 mod token;
 mod trust;
+mod verifier;
 
 pub use authority::{Authority, IssueError};
 pub use certificates::TlsError;

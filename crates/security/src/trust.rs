@@ -7,18 +7,19 @@ use std::path::Path;
 use std::sync::Arc;
 
 use minfs_input::pem::{self, PemKind};
+use rustls::RootCertStore;
 use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
 use crate::certificates::{CA, CRL, TlsError, invalid, read, read_certificates};
+use crate::verifier::{Exception, ServerVerifier};
 
 /// The revocation list of each CA that has one, by the encoded name of the CA.
 pub(crate) type Lists = HashMap<Vec<u8>, CertificateRevocationListDer<'static>>;
@@ -26,7 +27,7 @@ pub(crate) type Lists = HashMap<Vec<u8>, CertificateRevocationListDer<'static>>;
 /// Verifies the certificates of servers and of clients.
 #[derive(Debug)]
 pub(crate) struct Trust {
-    pub servers: Arc<AnyServer>,
+    pub servers: Arc<ServerVerifier>,
     pub clients: Arc<dyn ClientCertVerifier>,
     authorities: Vec<CertificateDer<'static>>,
     lists: Lists,
@@ -78,7 +79,10 @@ impl Trust {
             .allow_unauthenticated()
             .build();
         Ok(Trust {
-            servers: Arc::new(AnyServer(servers.map_err(|error| invalid(&path, error))?)),
+            servers: Arc::new(ServerVerifier(
+                servers.map_err(|error| invalid(&path, error))?,
+                Exception::AnyHost,
+            )),
             clients: clients.map_err(|error| invalid(&path, error))?,
             authorities,
             lists,
@@ -156,54 +160,5 @@ pub(crate) fn issuer_of(list: &[u8], authorities: &[CertificateDer<'_>]) -> Resu
     match is_known {
         true => Ok(issuer.as_raw().to_vec()),
         false => Err(format!("has a list of {issuer}, which is no trusted CA")),
-    }
-}
-
-/// Accepts any server certificate from a trusted CA, for any host. The caller checks the certificate's owner after the
-/// handshake, because a server is identified by its role and name, not by its address.
-#[derive(Debug)]
-pub(crate) struct AnyServer(Arc<WebPkiServerVerifier>);
-
-impl ServerCertVerifier for AnyServer {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let verified = self
-            .0
-            .verify_server_cert(certificate, intermediates, name, ocsp, now);
-        match verified {
-            // webpki checks the host name last, so this error means that all other checks have passed.
-            Err(rustls::Error::InvalidCertificate(
-                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) => Ok(ServerCertVerified::assertion()),
-            verified => verified,
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls12_signature(message, certificate, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls13_signature(message, certificate, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
     }
 }

@@ -12,9 +12,7 @@ mod written;
 use std::time::Duration;
 
 use minfs_proto::dfs::command::Action;
-use minfs_proto::dfs::{
-    CopyBlockRequest, DeleteBlockRequest, ReadBlockRequest, WriteBlockMetadata, WriteBlockRequest,
-};
+use minfs_proto::dfs::{CopyBlockRequest, DeleteBlockRequest, WriteBlockMetadata, WriteBlockRequest};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tonic::Code;
@@ -310,16 +308,7 @@ async fn a_damaged_block_is_reported_and_replaced() {
     content[700_000] ^= 1;
     std::fs::write(block_file(a.path(), 7), content).unwrap();
 
-    let mut stream = a
-        .peer
-        .clone()
-        .read_block(ReadBlockRequest {
-            block_id: 7,
-            ..Default::default()
-        })
-        .await
-        .unwrap()
-        .into_inner();
+    let mut stream = begin_read(&a.peer, 7).await.unwrap();
     let mut got = Vec::new();
     let status = loop {
         match stream.message().await {
@@ -489,16 +478,7 @@ fn is_open(node: &Node, block: u64) -> bool {
 async fn a_stalled_reader_is_disconnected() {
     let meta = MetaServer::start();
     let (a, _) = impatient(&meta).await;
-    let mut stream = a
-        .peer
-        .clone()
-        .read_block(ReadBlockRequest {
-            block_id: 1,
-            ..Default::default()
-        })
-        .await
-        .unwrap()
-        .into_inner();
+    let mut stream = begin_read(&a.peer, 1).await.unwrap();
     stream.message().await.unwrap().unwrap();
     until("it is given up", async || (!is_open(&a, 1)).then_some(())).await;
     let status = loop {

@@ -169,12 +169,8 @@ pub(crate) fn compose<T: Tables>(
     }
     let old = place.entry.as_ref();
     if let Some(old) = old {
-        allowed!(check_other_names(
-            tables,
-            (place.directory, &place.name),
-            old,
-            size
-        )?);
+        let name = (place.directory, place.name.as_str());
+        allowed!(check_other_names(tables, name, old, size)?);
     }
     let mut entry = allowed!(next_version(
         tables, context, &place, size, checksums, attributes, successor

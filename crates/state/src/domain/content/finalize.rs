@@ -104,12 +104,8 @@ pub(crate) fn finalize<T: Tables>(
         return Ok(Err(refusal));
     }
     if let Some(old) = old.filter(|old| old.inode == inode) {
-        allowed!(check_other_names(
-            tables,
-            (place.directory, &place.name),
-            old,
-            size
-        )?);
+        let name = (place.directory, place.name.as_str());
+        allowed!(check_other_names(tables, name, old, size)?);
     }
     let mut entry = allowed!(next_version(
         tables, context, &place, size, checksums, attributes, successor
