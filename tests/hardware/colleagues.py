@@ -190,6 +190,12 @@ def test_a_laptop_leaves_and_returns():
         assert stored("/projects/renamed") == stored("/projects/5") == "written at home"
         anna("echo saved anew | dd of=projects/3 conv=fsync")
 
+        anna.is_in_the_office(False)
+        anna("mkdir later; minfs mount --daemon -o personal,bg /projects later")
+        run("minfs user delete anna")
+        anna.is_in_the_office(True)
+        until("the mount names the refusal", lambda: "Permission denied" in anna("ls later", 2))
+
 
 def test_the_ca_bundle_outlasts_a_public_certificate():
     with office() as server:

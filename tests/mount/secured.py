@@ -6,10 +6,10 @@ import json
 import os
 import random
 import stat
-from errno import EACCES, EAGAIN, ESTALE
+from errno import EACCES, EAGAIN, EHOSTDOWN, ESTALE
 from pathlib import Path
 
-from harness import KIB, Mount, check, local, main, minfs, opened, refused, remote, session_of, sync, together, until, write_durably
+from harness import KIB, Mount, ask, check, local, main, minfs, opened, refused, remote, session_of, sync, together, until, write_durably
 
 CERTIFICATES = Path(os.environ["MINFS_SECURITY_DIR"]).parent
 CONTENT = random.Random(1).randbytes(300 * KIB)
@@ -37,6 +37,20 @@ def a_certificate_or_a_token_gives_the_rights_of_its_user(a, b):
     with Mount("-o", f"security_dir={guest},token_file={tokens / 'reads'}", "/anna") as mount:
         assert (mount.path / "f").read_bytes() == expected
         refused(EACCES, os.unlink, mount.path / "by-token")
+
+
+@check
+def a_personal_mount_does_not_wait_for_ever_for_the_dataservers(a, b):
+    write_durably(a / "f", CONTENT)
+    with Mount("-o", "personal", f"/{a.name}") as mount, opened(mount.path / "new") as new:
+        ask("kill-dataserver 0")
+        try:
+            os.write(new, CONTENT)
+            with opened(mount.path / "f", os.O_RDONLY | os.O_DIRECT) as old:
+                together(lambda: refused(EHOSTDOWN, os.read, old, 4096), lambda: refused(EHOSTDOWN, os.fsync, new))
+        finally:
+            ask("start-dataserver 0")
+        until("the write is stored", lambda: (b / "new").read_bytes() == CONTENT)
 
 
 @check

@@ -3,6 +3,9 @@
 use std::io;
 use std::path::PathBuf;
 
+use fuser::Errno;
+use minfs_client::Error::{Denied, OutcomeUnknown, Unavailable};
+
 /// An error from mounting or unmounting. The messages tell the user how to fix the problem.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -49,4 +52,16 @@ pub enum Error {
     /// Writes were lost, and no `fsync` has reported that.
     #[error("buffered writes of {0} files are lost: the log says why")]
     LostWrites(usize),
+}
+
+impl Error {
+    /// Returns the errno of the calls in a mount with `bg` that cannot start because of this error. It is never `ENOENT`,
+    /// which programs would take for an empty directory.
+    pub(crate) fn errno(&self) -> Errno {
+        match self {
+            Error::Cluster(Unavailable(_) | OutcomeUnknown(_)) => Errno::EHOSTDOWN,
+            Error::Cluster(Denied(_)) => Errno::EACCES,
+            _ => Errno::EIO,
+        }
+    }
 }

@@ -212,10 +212,8 @@ pub fn mount(
         };
         let is_connected = if options.has(BACKGROUND) {
             match tokio::time::timeout(START_WITHIN, connect(&fs)).await {
-                Err(_)
-                | Ok(Err(Error::Cluster(
-                    minfs_client::Error::Unavailable(_) | minfs_client::Error::OutcomeUnknown(_),
-                ))) => false,
+                Err(_) => false,
+                Ok(Err(error)) if error.errno() == Errno::EHOSTDOWN => false,
                 Ok(connected) => connected.map(|()| true)?,
             }
         } else {
@@ -256,13 +254,16 @@ async fn connect(fs: &Fs) -> Result<(), Error> {
 
 async fn stay_connected(fs: Arc<Fs>, is_connected: bool, description: String) {
     let mut logged = String::new();
+    let fail_with = |errno| fs.contact.iter().for_each(|it| *fs::locked(&it.error) = errno);
     while !is_connected && let Err(error) = connect(&fs).await {
+        fail_with(error.errno());
         if logged != error.to_string() {
             logged = error.to_string();
             log::warn!("the mount waits for its servers: {error}");
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
+    fail_with(Errno::EHOSTDOWN);
     // `df` needs an answer to repeat, in case the servers go away before it asks.
     let first_space = async {
         if fs.contact.is_some() {

@@ -4,7 +4,8 @@
 //! it. A request never fails only because it takes long.
 //!
 //! - After [`QUIET`], `stat` and `statfs` of the mount point get their last answers, and new changes are held back.
-//! - After [`AWAY`], every call that needs a server fails with `EHOSTDOWN`.
+//! - After [`AWAY`], every call that needs a server fails with `EHOSTDOWN`. So does a call that has waited as long while
+//!   the DataServers fail. No call fails while file content is moving, because that can delay the answers on a slow link.
 //!
 //! Invariant: only the program's wait ends. Buffered writes stay, and are sent when the servers return.
 
@@ -37,6 +38,8 @@ const GRACE: Duration = Duration::from_millis(100);
 pub(crate) struct Contact {
     /// The time of the last answer. It is set once the mount knows its root. The clock stands still while a laptop sleeps.
     pub(crate) heard: SetOnce<watch::Receiver<Instant>>,
+    /// The error of calls that get no answer. It is not `EHOSTDOWN` if the servers refuse to start the mount.
+    pub(crate) error: Mutex<Errno>,
     pub(crate) root: Mutex<FileAttr>,
     pub(crate) space: Mutex<Space>,
 }
@@ -49,6 +52,7 @@ impl Contact {
         };
         Contact {
             heard: SetOnce::new(),
+            error: Mutex::new(Errno::EHOSTDOWN),
             root: Mutex::new(attr_of(ROOT, &directory)),
             space: Mutex::default(),
         }
@@ -58,16 +62,18 @@ impl Contact {
         self.heard.get().map_or(Duration::MAX, |at| at.borrow().elapsed())
     }
 
-    async fn until_silent_for(&self, limit: Duration) {
-        while let Some(left) = limit.checked_sub(self.silence()).filter(|left| !left.is_zero()) {
-            sleep(left).await;
+    /// Completes when a waiting call should fail, and returns its error. `transfers` returns the times since file content
+    /// last moved, and since a transfer last failed.
+    pub(crate) async fn until_away(&self, transfers: impl Fn() -> (Duration, Duration)) -> Errno {
+        let began = Instant::now();
+        loop {
+            sleep(GRACE).await;
+            let (since_moved, since_failed) = transfers();
+            let is_stuck = began.elapsed() >= AWAY && since_failed < AWAY;
+            if since_moved >= AWAY && (is_stuck || self.silence() >= AWAY) {
+                return *locked(&self.error);
+            }
         }
-    }
-
-    /// Completes when a waiting call should fail.
-    pub(crate) async fn until_away(&self) {
-        sleep(GRACE).await;
-        self.until_silent_for(AWAY).await;
     }
 
     /// Waits until a request may begin. None may before the mount knows its root. A change also waits during an outage,
@@ -80,9 +86,14 @@ impl Contact {
 
     /// Runs `work`. Returns `None` instead once the servers are silent, or if they refuse the person's key.
     pub(crate) async fn unless_quiet<T>(&self, work: impl Future<Output = Result<T>>) -> Option<Result<T>> {
+        let quiet = async {
+            while self.silence() < QUIET {
+                sleep(QUIET.saturating_sub(self.silence())).await;
+            }
+        };
         tokio::select! {
             biased;
-            () = self.until_silent_for(QUIET) => None,
+            () = quiet => None,
             done = work => (!matches!(done, Err(Errno::EACCES))).then_some(done),
         }
     }
@@ -136,12 +147,18 @@ mod tests {
                 assert_eq!(contact.admit(true).now_or_never(), Some(()));
             }
         };
-        tokio::join!(answers, contact.until_away());
+        tokio::join!(answers, contact.until_away(|| (Duration::MAX, Duration::MAX)));
         assert_eq!(began.elapsed(), Duration::from_secs(100) + AWAY);
         assert_eq!(
             [false, true].map(|is_change| contact.admit(is_change).now_or_never()),
             [Some(()), None]
         );
         assert_eq!(contact.unless_quiet(async { Ok(1) }).await, None);
+
+        let began = Instant::now();
+        contact
+            .until_away(|| (began.elapsed().saturating_sub(AWAY), Duration::ZERO))
+            .await;
+        assert_eq!(began.elapsed(), 2 * AWAY, "content moved in the first half");
     }
 }

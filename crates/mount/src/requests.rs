@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use fuser::{Errno, Request, RequestId};
 use futures::FutureExt;
@@ -79,12 +79,20 @@ impl Call {
 }
 
 /// Completes when the request `name` of the thread `pid` should stop waiting for the servers. In most mounts it never does.
-async fn has_waited_enough(fs: &Fs, name: &str, pid: u32) {
+async fn has_waited_enough(fs: &Fs, name: &str, pid: u32) -> Errno {
+    let transfers = || match name {
+        // A lock waits for its holder, and not for a DataServer.
+        "setlk" | "flock" => (fs.transfers.silence(), Duration::MAX),
+        _ => (fs.transfers.silence(), fs.transfers.failed().silence()),
+    };
     match (&fs.contact, &fs.kubelet_limit) {
         // The kernel drops a mapped page if writing it back fails, and that write has no calling thread.
-        (Some(contact), _) if (name, pid) != ("write", 0) => Box::pin(contact.until_away()).await,
+        (Some(contact), _) if (name, pid) != ("write", 0) => Box::pin(contact.until_away(transfers)).await,
         // `getattr` and `statfs` change nothing, so it is safe to abort them on a timeout.
-        (_, Some(limit)) if ["getattr", "statfs"].contains(&name) => limit.reached(pid).await,
+        (_, Some(limit)) if ["getattr", "statfs"].contains(&name) => {
+            limit.reached(pid).await;
+            Errno::EHOSTDOWN
+        }
         _ => std::future::pending().await,
     }
 }
@@ -168,7 +176,7 @@ impl Requests {
                 biased;
                 result = work => result,
                 () = interrupted => Err(Errno::EINTR),
-                () = has_waited_enough(&fs, name, pid) => Err(Errno::EHOSTDOWN),
+                errno = has_waited_enough(&fs, name, pid) => Err(errno),
             };
             if is_listed {
                 locked(&waiting).remove(&id);

@@ -23,6 +23,8 @@ const BULK: usize = 1 << 10;
 /// When the process knows this many links, the unused ones are dropped.
 const MAX_LINKS: usize = 1024;
 
+static LINKS: Mutex<BTreeMap<String, Link>> = Mutex::new(BTreeMap::new());
+
 /// The time at which data was last transferred. Clones share the value.
 #[derive(Clone, Debug, Default)]
 pub struct Movement(Arc<Mutex<Option<Instant>>>);
@@ -70,7 +72,6 @@ pub struct Link {
 impl Link {
     /// Returns the process-wide link to `address` (`host:port`).
     pub fn to(address: &str) -> Link {
-        static LINKS: Mutex<BTreeMap<String, Link>> = Mutex::new(BTreeMap::new());
         let mut links = LINKS.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(link) = links.get(address) {
             return link.clone();
@@ -79,6 +80,14 @@ impl Link {
             links.retain(|_, link| Arc::strong_count(&link.sent.0) > 1);
         }
         links.entry(address.to_owned()).or_default().clone()
+    }
+
+    /// Returns the time since this process last transferred bulk data on any link, except those to the `ignored` addresses.
+    pub fn silence_except(ignored: &[String]) -> Duration {
+        let links = LINKS.lock().unwrap_or_else(PoisonError::into_inner);
+        let others = links.iter().filter(|(address, _)| !ignored.contains(address));
+        let silences = others.map(|(_, link)| link.sent.silence().min(link.received.silence()));
+        silences.min().unwrap_or(Duration::MAX)
     }
 
     /// Wraps a connection so that it records its bulk transfers in this link.

@@ -68,6 +68,7 @@ pub(super) struct DataServers {
     pub(super) reads: Window,
     /// Records when any direct read last received data.
     pub(super) received: Movement,
+    pub(super) failed: Movement,
     /// The client that provides the TLS settings and renews tickets.
     pub(super) client: Client,
     pub(super) stall: Duration,
@@ -85,6 +86,7 @@ impl DataServers {
             writes: Window::new(TWO_BLOCKS),
             reads: Window::new(TWO_BLOCKS),
             received: Movement::default(),
+            failed: Movement::default(),
             client,
             stall,
         }

@@ -141,6 +141,19 @@ struct Permit {
 }
 
 impl Files {
+    /// Returns the time since file content last moved to or from a DataServer.
+    #[doc(hidden)]
+    pub fn silence(&self) -> Duration {
+        let of_links = minfs_net::link::Link::silence_except(&self.client.addresses());
+        of_links.min(self.data_servers.received.silence())
+    }
+
+    /// Records when a transfer of a mount last failed and had to be repeated.
+    #[doc(hidden)]
+    pub fn failed(&self) -> &minfs_net::link::Movement {
+        &self.data_servers.failed
+    }
+
     /// Creates a `Files` that transfers file content for `client`. No request is sent yet.
     pub fn new(client: Client, options: TransferOptions) -> Self {
         let jobs = options.jobs.clamp(1, Semaphore::MAX_PERMITS);

@@ -233,7 +233,7 @@ impl File {
 
     /// Handles a failed read by discarding the cached block locations `opened`. Returns `Ok` if the caller should retry
     /// the read, and the errno if `error` is permanent.
-    async fn recover(&self, opened: &Arc<Opened>, error: TransferError) -> Result<()> {
+    async fn recover(&self, fs: &Fs, opened: &Arc<Opened>, error: TransferError) -> Result<()> {
         self.state()
             .view
             .take_if(|view| Arc::ptr_eq(&view.opened, opened));
@@ -241,6 +241,7 @@ impl File {
             Some(Reason::ConditionFailed | Reason::StaleHandle) => Ok(()),
             _ if error.may_pass() => {
                 log::warn!("a read waits: {error}");
+                fs.transfers.failed().note();
                 tokio::time::sleep(PAUSE).await;
                 Ok(())
             }
@@ -267,7 +268,7 @@ impl File {
             };
             match opened.seek_hole(offset, wants_hole).await {
                 Ok(found) => return found.ok_or(Errno::ENXIO),
-                Err(error) => self.recover(&opened, error).await?,
+                Err(error) => self.recover(fs, &opened, error).await?,
             }
         }
     }
@@ -292,7 +293,7 @@ impl File {
                 ReadStep::Read(range, Some(opened), buffered) => {
                     match Self::fetch(fs, by.map(|open| &open.read_ahead), &opened, &range).await {
                         Ok(chunks) => return Ok(joined(&range, chunks, buffered)),
-                        Err(error) => self.recover(&opened, error).await?,
+                        Err(error) => self.recover(fs, &opened, error).await?,
                     }
                 }
             }

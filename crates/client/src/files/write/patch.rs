@@ -149,6 +149,7 @@ impl Files {
             if !failed.error.may_pass() || when_full >= TRIES_WHEN_FULL {
                 return Err(failed.into_refusal());
             }
+            self.failed().note();
             tries += 1;
             if tries.is_power_of_two() {
                 log::warn!("a write waits: {}", failed.error);
