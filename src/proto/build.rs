@@ -64,6 +64,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .btree_map(".minfs.v1")
         .btree_map(".minfs.raft.PersonRecord")
         .btree_map(".minfs.admin.Claims")
+        .btree_map(".minfs.admin.S3Actions")
+        .btree_map(".minfs.admin.User")
         .btree_map(".minfs.admin.SignOnRule")
         .boxed(".minfs.raft.Command.op.record_token")
         // `Reason` is non-exhaustive because later releases may add reasons.

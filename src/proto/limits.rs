@@ -59,6 +59,25 @@ pub const MAX_USER_NAME_BYTES: usize = 64;
 /// The maximum number of grants per user. Every request of the user has to read them.
 pub const MAX_GRANTS: usize = 256;
 
+/// Checks the S3 actions to which a user is limited, by bucket.
+///
+/// # Errors
+/// Fails if there are more than [`MAX_GRANTS`] buckets, or if a bucket's name or its list is malformed.
+pub fn check_s3_actions(by_bucket: &std::collections::BTreeMap<String, String>) -> Result<(), String> {
+    if by_bucket.len() > MAX_GRANTS {
+        return Err(format!("s3_actions can name at most {MAX_GRANTS} buckets"));
+    }
+    for (bucket, actions) in by_bucket {
+        if !crate::object_keys::is_bucket_name(bucket) {
+            return Err(format!("s3_actions: {bucket:?} is not the name of a bucket"));
+        }
+        if actions.len() > 2048 || !actions.chars().all(|c| c.is_ascii_alphabetic() || c == ' ') {
+            return Err(format!("s3_actions: {bucket} has no list of actions"));
+        }
+    }
+    Ok(())
+}
+
 /// The maximum number of access keys per user.
 pub const MAX_KEYS: usize = 16;
 

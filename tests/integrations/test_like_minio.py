@@ -103,7 +103,7 @@ class LikeMinio(unittest.TestCase):
         bucket, url = self.bucket(like_minio=True)
         other, other_url = self.bucket()
         key = self.site.add_user("limited", f"write /{bucket}", f"read /{other}")
-        writer = self.site.add_user("unlimited", "write /")
+        reader = self.site.add_user("unlimited", "read /")
         self.site.minfs("ln", "-s", f"/{bucket}/a b", f"/{other}/link")
         for actions, status, behind_link in [(["PutObject", "s3:ListBucketVersions"], 403, 403), (["*"], 204, 200)]:
             self.site.minfs("apply", saved({"users": {"limited": {"s3_actions": {bucket: actions}}}}))
@@ -111,7 +111,21 @@ class LikeMinio(unittest.TestCase):
             self.assertEqual(send_signed("PUT", f"{url}/a%20b", {"x-amz-tagging": "a=b"}, b"new", key=key)[0], 200)
             self.assertEqual(send_signed("GET", f"{url}?versions=", key=key)[2].count(b"<Version>"), 1)
             self.assertEqual(send_signed("GET", f"{other_url}/link", key=key)[0], behind_link)
-            self.assertEqual(b"s3_actions" in send_signed("DELETE", url, key=writer)[2], status == 403)
+            self.assertEqual(send_signed("GET", f"{other_url}/link", key=reader)[0], 200)
+            self.assertEqual(b"s3_actions" in send_signed("DELETE", url, key=key)[2], status == 403)
+
+    def test_a_limit_of_actions_outlasts_its_bucket_but_not_its_user(self):
+        key = self.site.add_user("uploader", "write /later")
+        self.site.minfs("apply", saved({"users": {"uploader": {"s3_actions": {"later": ["PutObject"]}}}}))
+        self.assertIn(b"s3_actions in later: [PutObject]", self.site.minfs("user", "show", "uploader"))
+        for old_name in ["/first", "/second"]:
+            self.site.minfs("mkdir", "/later")
+            servers.until("the bucket exists", lambda: send_signed("PUT", f"{self.url}/later/k", {}, b"1", key=key)[0] == 200)
+            self.assertEqual(send_signed("GET", f"{self.url}/later/k", key=key)[0], 403)
+            self.site.minfs("mv", "/later", old_name)
+        self.site.minfs("user", "delete", "uploader")
+        self.site.add_user("uploader")
+        self.assertNotIn(b"s3_actions", self.site.minfs("user", "show", "uploader"))
 
     def test_variables_and_data_of_minio_are_named(self):
         self.assertIn("MINIO_DOMAIN has no effect: use --domain", (servers.WORK / "servers.log").read_text())

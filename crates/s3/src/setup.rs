@@ -1,7 +1,7 @@
 //! Plans the changes that make a bucket match its description in the file for `minfs apply`. The changes pass the same
 //! checks as S3 requests. This module only computes the steps, and sends no request.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use minfs_client::proto::object_keys::{LIFECYCLE, NOTIFICATION};
 use minfs_client::proto::v1::BucketLock;
@@ -37,10 +37,10 @@ pub struct Wanted {
     pub notifications: Option<Vec<Notification>>,
 }
 
-/// The S3 actions to which a user is limited in one bucket. The list `["*"]` ends the limit.
+/// The S3 actions to which a user is limited in one bucket. The list `["*"]` ends the limit, and is `None`.
 #[derive(Debug, serde::Deserialize)]
 #[serde(try_from = "Vec<String>")]
-pub struct ActionList(Option<String>);
+pub struct ActionList(pub Option<String>);
 
 impl TryFrom<Vec<String>> for ActionList {
     type Error = String;
@@ -257,54 +257,27 @@ impl Present<'_> {
         })
     }
 
-    /// Returns the step after which the bucket has these `quirks`, and limits these users to their actions. Also returns
-    /// the bucket as it is then. Returns `None` if nothing must change.
+    /// Returns the step after which the bucket has exactly these `quirks`, and the bucket as it is then. Returns `None` if
+    /// nothing must change.
     ///
     /// # Errors
     /// Fails if the bucket's access settings cannot be read.
-    pub fn access(
-        &self,
-        quirks: Option<&BTreeSet<Quirk>>,
-        limits: &BTreeMap<String, ActionList>,
-    ) -> Result<Option<(Step, Node)>, String> {
-        if quirks.is_none() && limits.is_empty() {
+    pub fn like_minio(&self, quirks: &BTreeSet<Quirk>) -> Result<Option<(Step, Node)>, String> {
+        let mut stored = self.stored_access()?;
+        if stored.like_minio == *quirks {
             return Ok(None);
         }
-        let old = self.stored_access()?;
-        let mut stored = old.clone();
-        let mut changes = Vec::new();
-        if let Some(quirks) = quirks.filter(|quirks| **quirks != old.like_minio) {
-            stored.like_minio.clone_from(quirks);
-            changes.push(format!("set like_minio to {}", serde_json::json!(quirks)));
-        }
-        stored.limited.retain(|_, users| {
-            users.retain(|user| !limits.contains_key(user));
-            !users.is_empty()
-        });
-        for (user, ActionList(names)) in limits {
-            if let Some(names) = names {
-                stored
-                    .limited
-                    .entry(names.clone())
-                    .or_default()
-                    .insert(user.clone());
-            }
-        }
-        changes.extend((stored.limited != old.limited).then(|| "set the s3_actions of users".to_owned()));
+        stored.like_minio.clone_from(quirks);
         let step = Step {
-            what: changes.join(", "),
+            what: format!("set like_minio to {}", serde_json::json!(quirks)),
             prunes: false,
             operations: vec![access::configuration(self.path, &stored)],
         };
-        Ok((stored != old).then(|| {
-            (
-                step,
-                Node {
-                    access: stored.bytes(),
-                    ..self.node.clone()
-                },
-            )
-        }))
+        let changed = Node {
+            access: stored.bytes(),
+            ..self.node.clone()
+        };
+        Ok(Some((step, changed)))
     }
 
     fn stored_access(&self) -> Result<AccessDocument, &'static str> {

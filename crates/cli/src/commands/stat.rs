@@ -158,12 +158,6 @@ fn print_stat(
     if !s3.like_minio.is_empty() {
         field("s3", format!("like_minio={}", json!(s3.like_minio)));
     }
-    for (actions, users) in s3.limited {
-        field(
-            "s3",
-            format!("s3_actions of {}: {actions}", Vec::from_iter(users).join(", ")),
-        );
-    }
     if let Some(etag) = s3.etag {
         field("etag", etag);
     }

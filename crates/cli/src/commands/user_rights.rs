@@ -17,12 +17,15 @@ pub(super) async fn show(client: &Client, out: &mut Output, name: &str) -> Resul
         })
         .await?;
     let may_back_up = found.users.iter().any(|user| user.may_back_up);
+    let s3_actions = found.users.iter().flat_map(|user| &user.s3_actions);
     if out.json() {
         let mut rights = Vec::from_iter(found.rights.iter().map(document));
         rights.extend(
             may_back_up.then(|| json!({"path": "/", "right": "backup", "rule": null, "as_user": null})),
         );
-        out.document(&json!({"user": name, "rights": rights, "people": found.people}));
+        let lists = s3_actions.map(|(bucket, list)| (bucket, Vec::from_iter(list.split_whitespace())));
+        let lists = std::collections::BTreeMap::from_iter(lists);
+        out.document(&json!({"user": name, "rights": rights, "people": found.people, "s3_actions": lists}));
         return Ok(Exit::Ok);
     }
     if found.rights.is_empty() && !may_back_up {
@@ -36,6 +39,9 @@ pub(super) async fn show(client: &Client, out: &mut Output, name: &str) -> Resul
                 .chain(backup)
                 .chain(found.rights.iter().map(row)),
         ));
+    }
+    for (bucket, list) in s3_actions {
+        out.line(format!("s3_actions in {bucket}: [{}]", list.replace(' ', ", ")));
     }
     if !found.people.is_empty() {
         out.line(format!(

@@ -61,6 +61,8 @@ pub(crate) struct InBucket<'a> {
     authorizer: &'a Authorizer,
     name: &'a str,
     settings: Arc<BucketSettings>,
+    /// See [`Call::actions_in`].
+    actions: Option<String>,
     /// The header that names the owner whom the client expects.
     expected_owner: &'static str,
 }
@@ -77,10 +79,13 @@ impl Authorizer {
     }
 
     pub(crate) async fn in_bucket<'a>(&'a self, name: &'a str) -> S3Result<InBucket<'a>> {
+        let settings = settings_of(&self.call.session.store, name);
+        let (settings, actions) = tokio::try_join!(settings, self.call.actions_in(name))?;
         Ok(InBucket {
             authorizer: self,
             name,
-            settings: settings_of(&self.call.session.store, name).await?,
+            settings,
+            actions,
             expected_owner: "x-amz-expected-bucket-owner",
         })
     }
@@ -156,10 +161,8 @@ impl InBucket<'_> {
     fn withholds(&self, action: Action) -> bool {
         let is_of_upload =
             action == Action::PutObjectTagging && self.authorizer.facts.operation != "PutObjectTagging";
-        !is_of_upload
-            && self
-                .user()
-                .is_some_and(|user| self.settings.access.stored.withholds(user, action))
+        let lacks_it = |list: &String| !list.split(' ').any(|name| name == action.name());
+        !is_of_upload && self.actions.as_ref().is_some_and(lacks_it)
     }
 
     /// Evaluates the policy and the ACLs for one action. `object` is the object at `key`, if it has been looked up and

@@ -2,7 +2,7 @@
 
 use minfs_client::proto::object_keys::is_bucket_name;
 use s3s::dto::*;
-use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
+use s3s::{S3Request, S3Response, S3Result, s3_error};
 
 use crate::handlers::acl::{acl_in, acl_in_the_way, for_bucket, resolved};
 use crate::handlers::authorizer::Authorizer;
@@ -124,11 +124,11 @@ pub(crate) async fn delete_bucket(
     request: S3Request<DeleteBucketInput>,
 ) -> S3Result<S3Response<DeleteBucketOutput>> {
     let bucket = &request.input.bucket;
-    let settings = buckets::settings_of(&call.session, bucket).await?;
-    // Grants outlast the bucket, so in a new bucket of this name these users could do more.
-    if !settings.access.stored.limited.is_empty() {
-        let why = "users have s3_actions in this bucket, which `minfs stat` lists: set them to [\"*\"] with `minfs apply` first";
-        return Err(S3Error::with_message(S3ErrorCode::InvalidBucketState, why));
+    if call.actions_in(bucket).await?.is_some() {
+        return Err(s3_error!(
+            AccessDenied,
+            "a user with s3_actions in a bucket may not delete it"
+        ));
     }
     buckets::delete_bucket(&call.session, bucket).await?;
     Ok(S3Response::with_status(

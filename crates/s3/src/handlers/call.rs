@@ -85,6 +85,13 @@ impl Call {
         Some(self.session.user.as_str()).filter(|user| *user != ANONYMOUS)
     }
 
+    /// Returns the only actions that the user may perform in `bucket`, separated by spaces. `None` means no limit.
+    pub(crate) async fn actions_in(&self, bucket: &str) -> s3s::S3Result<Option<String>> {
+        let Some(user) = self.user() else { return Ok(None) };
+        let by_bucket = self.session.store.actions_of(user).await?;
+        Ok(by_bucket.and_then(|all| all.get(bucket).cloned()))
+    }
+
     /// Returns the name of the owner of `bucket`.
     pub(crate) async fn bucket_owner(&self, bucket: &str) -> s3s::S3Result<String> {
         Ok(self.owners(bucket, BTreeSet::new()).await?.of_bucket())
@@ -95,7 +102,7 @@ impl Call {
         let bucket = self.session.bucket(bucket).await?;
         let store = &self.session.store;
         uids.insert(bucket.uid);
-        let is_unknown = self.user().is_some() && !store.has_user(&self.session.user).await?;
+        let is_unknown = self.user().is_some() && store.actions_of(&self.session.user).await?.is_none();
         Ok(Owners {
             only: is_unknown.then(|| self.session.user.clone()),
             names: store.names_of(uids).await?,

@@ -2,7 +2,7 @@
 //!
 //! A grant gives a right on a whole directory, so it is much coarser than a policy. Invariant: a right is granted only if
 //! the policies allow all its [main actions](MAIN) in the whole directory, and deny none of its actions anywhere in it.
-//! Its other actions are withheld by a list of allowed actions, which each bucket stores.
+//! Its other actions are withheld by a list of allowed actions, which is stored with the user.
 
 use std::collections::{BTreeMap, BTreeSet};
 

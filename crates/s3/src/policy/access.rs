@@ -89,10 +89,6 @@ pub(crate) struct AccessDocument {
     pub(crate) encryption: Option<Encryption>,
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) like_minio: BTreeSet<Quirk>,
-    /// The users who may perform only some actions, by the names of those actions, which spaces separate. Many users
-    /// share one list, and the document has little room.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) limited: BTreeMap<String, BTreeSet<String>>,
     /// The keys and folders that were made private, each with an increasing number (its epoch). An object ACL at such a
     /// location loses its public grants if it was set in an earlier epoch. So making a folder private does not rewrite
     /// its objects.
@@ -133,12 +129,6 @@ impl AccessDocument {
 
     pub(crate) fn has(&self, quirk: Quirk) -> bool {
         self.like_minio.contains(&quirk)
-    }
-
-    /// Returns whether `user` is limited to actions other than `action`.
-    pub(crate) fn withholds(&self, user: &str, action: Action) -> bool {
-        let mut lists = self.limited.iter().filter(|(_, users)| users.contains(user));
-        lists.any(|(names, _)| !names.split(' ').any(|name| name == action.name()))
     }
 
     pub(crate) fn block(&self) -> Block {

@@ -103,9 +103,6 @@ pub struct Described {
     /// The ways in which a bucket behaves as in MinIO.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub like_minio: BTreeSet<Quirk>,
-    /// The users who may perform only some actions in a bucket, by the names of those actions.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub limited: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl Described {
@@ -121,7 +118,6 @@ impl Described {
             metadata: attributes.metadata,
             tags: attributes.tags,
             like_minio: access.like_minio,
-            limited: access.limited,
         }
     }
 

@@ -3,7 +3,7 @@
 //! Invariant: a change to a bucket through this gateway applies to every request that begins afterwards. Any other change
 //! applies after at most [`KNOWN_FOR`].
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,8 @@ const MAX_KNOWN: usize = 32 << 20;
 #[derive(Default)]
 pub(super) struct KnownUsers {
     pub(super) since: Option<Instant>,
-    pub(super) names: HashMap<String, bool>,
+    /// The `s3_actions` of each user, or `None` if there is no such user.
+    pub(super) names: HashMap<String, Option<Arc<BTreeMap<String, String>>>>,
     pub(super) by_uid: HashMap<u32, Option<String>>,
     pub(super) are_several: Option<bool>,
 }

@@ -1,7 +1,7 @@
-//! Looks up the names of users for the owners of buckets and objects. Only the users that a request needs are read, and
-//! the answers are cached for [`KNOWN_FOR`].
+//! Looks up the `s3_actions` of callers, and the names of the owners of buckets and objects. Only the users that a request
+//! needs are read, and the answers are cached for [`KNOWN_FOR`].
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Instant;
 
@@ -62,14 +62,26 @@ impl Store {
         Ok(existing)
     }
 
-    /// Returns whether the cluster has the user `name`.
-    pub(crate) async fn has_user(self: &Arc<Self>, name: &str) -> Result<bool> {
-        if let Some(exists) = self.fresh_users().names.get(name) {
-            return Ok(*exists);
+    /// Returns the `s3_actions` of the user `name` by bucket, or `None` if the cluster has no such user.
+    pub(crate) async fn actions_of(
+        self: &Arc<Self>,
+        name: &str,
+    ) -> Result<Option<Arc<BTreeMap<String, String>>>> {
+        let asked = {
+            let known = self.fresh_users();
+            if let Some(actions) = known.names.get(name) {
+                return Ok(actions.clone());
+            }
+            known.since
+        };
+        let user = self.own_session().client().user(name).await?;
+        let actions = user.map(|user| Arc::new(user.s3_actions));
+        let mut known = self.fresh_users();
+        // A slow answer must not count as fresh for a later period.
+        if known.since == asked {
+            known.names.insert(name.to_owned(), actions.clone());
         }
-        let exists = !self.existing_users(&[name.to_owned()]).await?.is_empty();
-        self.fresh_users().names.insert(name.to_owned(), exists);
-        Ok(exists)
+        Ok(actions)
     }
 
     /// Returns the name of a user, if there is one, for each of `uids`.

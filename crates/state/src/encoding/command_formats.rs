@@ -67,6 +67,7 @@ fn format_of_op(op: &Op) -> u32 {
             | UserChange::AddKey { .. }
             | UserChange::DeleteKey { .. } => WITH_USERS,
             UserChange::GrantBackup => WITH_FOLLOWERS,
+            UserChange::LimitS3(_) => WITH_LIMITED_ACTIONS,
             UserChange::LabelKey { .. } => WITH_KEY_LABELS,
         },
     }

@@ -56,6 +56,9 @@ pub fn user_op_to_proto(op: &UserOp) -> pb::UserChange {
             groups: groups.clone(),
         }),
         UserChange::GrantBackup => P::GrantBackup(true),
+        UserChange::LimitS3(all) => P::LimitS3(pb::S3Actions {
+            by_bucket: all.clone(),
+        }),
         UserChange::Delete => P::Delete(true),
         UserChange::Grant { path, right } => P::Grant(grant_to_proto(path.as_str(), *right)),
         UserChange::Revoke { path } => P::Revoke(path.to_string()),
@@ -101,6 +104,10 @@ pub fn user_op_from_proto(change: pb::UserChange) -> Result<UserOp, DecodeError>
         }
         Some(P::DeleteKey(id)) => UserChange::DeleteKey { id },
         Some(P::GrantBackup(true)) => UserChange::GrantBackup,
+        Some(P::LimitS3(pb::S3Actions { by_bucket })) => {
+            minfs_proto::limits::check_s3_actions(&by_bucket).map_err(invalid)?;
+            UserChange::LimitS3(by_bucket)
+        }
         Some(P::Delete(false) | P::GrantBackup(false)) | None => {
             return Err(invalid(format!("no change of user {user} is given")));
         }

@@ -9,7 +9,7 @@ use minfs_proto::limits::MAX_FOUND_USERS;
 use minfs_security::Secrets;
 use minfs_state::domain::access::indexes;
 use minfs_state::domain::access::people::{self, Standing};
-use minfs_state::domain::access::rights::{is_below, is_follower};
+use minfs_state::domain::access::rights::{is_below, is_follower, s3_actions};
 use minfs_state::domain::command::Refusal;
 use minfs_state::domain::state::{self, Index, Right, RuleSet};
 use minfs_state::domain::tables::ReadTables;
@@ -61,11 +61,9 @@ pub(super) async fn find_users(
         let mut found = if access.check_path(Right::Administer, "/").is_ok() {
             among_all(view, &request)?
         } else {
-            request.among(Vec::from_iter(access.user().cloned().map(user_to_proto)))
+            let own = access.user().map(|user| user_to_proto(view, user.clone()));
+            request.among(Vec::from_iter(own.transpose()?))
         };
-        for user in found.users.iter_mut().filter(|_| !request.only_names) {
-            user.may_back_up = is_follower(view, &user.name)?;
-        }
         if !request.explain.is_empty() {
             let may_see = found.sees_all || access.is_by(&request.explain);
             if !may_see || !explain(view, secrets.as_deref(), &request.explain, &mut found)? {
@@ -84,12 +82,15 @@ pub(super) async fn find_users(
 fn among_all(view: &StateView<'_>, request: &FindUsersRequest) -> Result<FindUsersResponse, ScanError> {
     let shown = |mut user: state::User| -> Result<User, ScanError> {
         if request.only_names {
-            user.grants.clear();
-            user.keys.clear();
-        } else {
-            user.grants = people::grants_of(view, &user)?;
+            return Ok(User {
+                name: user.name,
+                uid: user.uid,
+                groups: user.groups,
+                ..User::default()
+            });
         }
-        Ok(user_to_proto(user))
+        user.grants = people::grants_of(view, &user)?;
+        user_to_proto(view, user)
     };
     let mut found = FindUsersResponse {
         sees_all: true,
@@ -191,7 +192,7 @@ fn by_rules(view: &StateView<'_>, standing: &Standing) -> Result<Vec<ExplainedRi
     Ok(rights)
 }
 
-fn user_to_proto(user: state::User) -> User {
+fn user_to_proto(view: &StateView<'_>, user: state::User) -> Result<User, ScanError> {
     let grants = user
         .grants
         .iter()
@@ -202,12 +203,13 @@ fn user_to_proto(user: state::User) -> User {
         label: key.label.clone(),
         used_ms: key.used_ms,
     });
-    User {
+    Ok(User {
+        may_back_up: is_follower(view, &user.name)?,
+        s3_actions: s3_actions(view, &user.name)?,
         grants: grants.collect(),
         keys: keys.collect(),
         name: user.name,
         uid: user.uid,
         groups: user.groups,
-        may_back_up: false,
-    }
+    })
 }

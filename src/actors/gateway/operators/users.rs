@@ -34,7 +34,10 @@ pub(super) async fn change_user(
     // A gateway of release 0.6.0 copies the grants of rules to people's users, and must be able to do so in an upgrade.
     if matches!(
         op.change,
-        UserChange::Grant { .. } | UserChange::GrantBackup | UserChange::Revoke { .. }
+        UserChange::Grant { .. }
+            | UserChange::GrantBackup
+            | UserChange::LimitS3(_)
+            | UserChange::Revoke { .. }
     ) && !call.is_by_gateway_itself()
     {
         refuse_for_person(backend, call, &op.user).await?;

@@ -89,6 +89,7 @@ pub(super) struct User {
     pub(super) groups: Option<Vec<u32>>,
     pub(super) grants: Grants,
     pub(super) may_back_up: bool,
+    pub(super) s3_actions: BTreeMap<String, ActionList>,
     pub(super) keys: Vec<NewKey>,
     /// The ids of the keys whose secrets cannot be read now, with the reasons.
     pub(super) unreadable: Vec<(String, String)>,
@@ -104,10 +105,6 @@ pub(super) struct Directory {
     files: Option<Option<u64>>,
     pub(super) bucket: Option<Wanted>,
     pub(super) like_minio: Option<BTreeSet<Quirk>>,
-    /// The `s3_actions` of users in this bucket, by user.
-    pub(super) limits: BTreeMap<String, ActionList>,
-    /// Whether only `s3_actions` name this bucket. `--prune` then leaves its other settings alone.
-    pub(super) is_implied: bool,
     /// The error from reading the bucket's lifecycle rules, if any. A server with `--apply` reports the error and
     /// starts anyway.
     pub(super) unreadable_rules: Option<String>,
@@ -128,8 +125,6 @@ impl Directory {
             files: read("quota_files", files)?,
             bucket,
             like_minio: None,
-            limits: BTreeMap::new(),
-            is_implied: false,
             unreadable_rules: None,
             unreadable_policy: None,
         })
@@ -176,11 +171,9 @@ impl Setup {
             users: Vec::new(),
             directories: BTreeMap::new(),
         };
-        let mut limits = Vec::new();
         for (name, entry) in users {
-            let mut entry = entry.unwrap_or_default();
-            limits.push((name.clone(), std::mem::take(&mut entry.s3_actions)));
-            let user = user(path, &name, entry).map_err(|why| in_entry("user", "users", &name, why))?;
+            let user = user(path, &name, entry.unwrap_or_default())
+                .map_err(|why| in_entry("user", "users", &name, why))?;
             setup.users.push(user);
         }
         // Create the users with explicit uids first. An automatic uid is higher than all existing ones, so it then
@@ -197,33 +190,7 @@ impl Setup {
                 .and_then(|it| setup.add(&name, format!("directories.{name}"), it));
             added.map_err(|why| in_entry("directory", "directories", &name, why))?;
         }
-        for (name, lists) in limits {
-            setup
-                .limit(root, &name, lists)
-                .map_err(|why| in_entry("user", "users", &name, why))?;
-        }
         Ok(setup)
-    }
-
-    /// Adds the `s3_actions` of `user` to their buckets, which store them.
-    fn limit(&mut self, root: &str, user: &str, lists: BTreeMap<String, ActionList>) -> Result<(), String> {
-        for (bucket, list) in lists {
-            let path = CleanPath::parse(&format!("{root}/{bucket}"))
-                .ok()
-                .filter(|_| minfs_s3::is_bucket_name(&bucket));
-            let path = path.ok_or_else(|| format!("s3_actions: {bucket:?} is not the name of a bucket"))?;
-            let implied = Directory {
-                field: format!("users.{user}"),
-                is_implied: true,
-                ..Directory::new(None, None, None)?
-            };
-            self.directories
-                .entry(path.to_string())
-                .or_insert(implied)
-                .limits
-                .insert(user.to_owned(), list);
-        }
-        Ok(())
     }
 
     fn add(&mut self, path: &str, field: String, directory: Directory) -> Result<(), String> {
@@ -278,6 +245,7 @@ fn user(path: &Path, name: &str, entry: UserEntry) -> Result<User, String> {
         groups: entry.groups,
         grants: entry.grants,
         may_back_up: entry.backup,
+        s3_actions: entry.s3_actions,
         keys: readable,
         unreadable,
     })

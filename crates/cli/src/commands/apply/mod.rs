@@ -196,8 +196,13 @@ impl Setup {
         steps.retain(|step| is_due(&step.subject));
         refused.retain(|(subject, _)| is_due(subject));
         let file = self.file.display();
+        // New users whose `s3_actions` were refused. They get no grant and no key.
+        let mut unlimited = Vec::new();
         for steps in steps.chunk_by(is_same_directory) {
             let subject = &steps[0].subject;
+            if unlimited.contains(&subject) {
+                continue;
+            }
             match carry_out(client, steps).await {
                 Ok(()) => {}
                 Err(error)
@@ -208,6 +213,9 @@ impl Setup {
                     return Err(error.into());
                 }
                 Err(error) => {
+                    if matches!(steps[0].action, Action::User(_, Change::LimitS3(_))) {
+                        unlimited.push(subject);
+                    }
                     refused.push((
                         subject.clone(),
                         Failure::Usage(format!("{file}: {subject}: {error}")),

@@ -217,7 +217,7 @@ fn of_directory(
             quota: Some(to),
             keeps_versions: None,
         });
-        if from != to && !wanted.is_implied {
+        if from != to {
             add(
                 format!("set the quota to {bytes}, {files} files"),
                 prunes,
@@ -226,8 +226,9 @@ fn of_directory(
         }
     }
     // These settings and the policy are stored together, so the step for the policy builds on this one.
-    let (access, changed) = match present.access(wanted.like_minio.as_ref(), &wanted.limits) {
-        Ok(step) => step.unzip(),
+    let quirks = wanted.like_minio.as_ref().map(|it| present.like_minio(it));
+    let (access, changed) = match quirks.transpose() {
+        Ok(step) => step.flatten().unzip(),
         Err(why) => return (steps, Err((why, false))),
     };
     steps.extend(access.map(|it| ApplyStep {
@@ -284,7 +285,7 @@ async fn try_out(client: &Client, steps: &[ApplyStep]) -> Result<(), Error> {
 }
 
 /// Sorts the steps into a safe order. Old keys and users are removed first, so that they never gain a new right.
-/// Policies change before grants. A user gets new grants before losing old ones, so that access is not interrupted when
+/// Policies and `s3_actions` change before grants. A user gets new grants before losing old ones, so that access is not interrupted when
 /// a grant moves to another path.
 fn sort(steps: &mut [ApplyStep]) {
     let is_grant = |step: &&ApplyStep| matches!(step.action, Action::User(_, Change::Grant(_)));
@@ -293,7 +294,7 @@ fn sort(steps: &mut [ApplyStep]) {
         Action::User(_, Change::Add(_) | Change::Delete(_) | Change::DeleteKey(_)) => 0,
         Action::User(_, Change::Revoke(_)) if !granted.contains(&step.subject) => 0,
         Action::Key { replaces: true, .. } => 1,
-        Action::Directory { .. } => 2,
+        Action::Directory { .. } | Action::User(_, Change::LimitS3(_)) => 2,
         Action::User(..) => 3,
         Action::Key { .. } => 4,
     });

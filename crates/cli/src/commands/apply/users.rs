@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use minfs_client::keys::is_of_sign_on;
 use minfs_client::proto::admin::user_change::Change;
-use minfs_client::proto::admin::{Grant, NewUser, Right, User};
-use minfs_client::proto::limits::{MAX_GRANTS, MAX_KEYS};
+use minfs_client::proto::admin::{Grant, NewUser, Right, S3Actions, User};
+use minfs_client::proto::limits::{MAX_GRANTS, MAX_KEYS, check_s3_actions};
 use minfs_client::{Client, Error, NewKey, Options, Reason, Source, Token, grants};
 
 use super::file::{self, Setup};
@@ -23,6 +23,7 @@ fn step(user: &str, change: Change, prunes: bool) -> ApplyStep {
         Change::Revoke(path) => format!("revoke {path}"),
         Change::DeleteKey(id) => format!("delete the key {id}"),
         Change::GrantBackup(_) => "grant backup /".to_owned(),
+        Change::LimitS3(_) => "set the s3_actions".to_owned(),
         Change::LabelKey(key) => format!("label the key {}", key.id),
         Change::AddKey(key) => format!("add the key {}", key.id),
     };
@@ -115,6 +116,7 @@ pub(super) async fn plan(
         let found = present.iter().find(|user| user.name == wanted.name);
         let mut own = of_user(client, wanted, found, &mut is_lost).await?;
         let mut checked = check(client, wanted, found, &mut own, setup.prune);
+        checked = checked.and(of_actions(wanted, found).map(|step| own.extend(step)));
         // A single sign-on user gets the next free uid, which the author of the file cannot foresee. Refuse a
         // collision, because both users would own the same files.
         let has_its_uid = |it: &&User| wanted.uid == Some(it.uid) && minfs_sign_on::is_person(it);
@@ -238,6 +240,23 @@ async fn of_user(
         .filter(|it| !is_of_sign_on(&it.id) && named.clone().all(|id| *id != it.id));
     steps.extend(others.map(|key| step(name, Change::DeleteKey(key.id.clone()), true)));
     Ok(steps)
+}
+
+/// Returns the step that changes the user's `s3_actions`, if one is needed. A limit that the file omits stays.
+fn of_actions(wanted: &file::User, found: Option<&User>) -> Result<Option<ApplyStep>, String> {
+    let old = found.map(|user| user.s3_actions.clone()).unwrap_or_default();
+    let mut by_bucket = old.clone();
+    for (bucket, list) in &wanted.s3_actions {
+        match &list.0 {
+            Some(actions) => by_bucket.insert(bucket.clone(), actions.clone()),
+            None => by_bucket.remove(bucket),
+        };
+    }
+    check_s3_actions(&by_bucket)?;
+    Ok((by_bucket != old).then(|| ApplyStep {
+        closes: found.is_some(),
+        ..step(&wanted.name, Change::LimitS3(S3Actions { by_bucket }), false)
+    }))
 }
 
 /// Returns the steps for the right `backup`, which follow the user's other grants and revokes. Revoking `/` takes away

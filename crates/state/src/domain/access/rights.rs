@@ -12,7 +12,9 @@
 //! - A user who may not see a path gets the same answer whether or not the path exists.
 //! - A right that comes from a bucket policy does not apply to the target of a symbolic link. So a user who may write
 //!   to a public bucket cannot publish other files by linking to them.
-//! - A request from an S3 gateway cannot use a link to bypass a `Deny` in a bucket policy.
+//! - A request from an S3 gateway cannot use a link to bypass a `Deny` in a bucket policy, or the user's [`s3_actions`].
+
+use std::collections::BTreeMap;
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::metadata::ANONYMOUS;
@@ -442,20 +444,20 @@ impl Demand<'_> {
         name: &str,
         entry: Option<&Entry>,
     ) -> Result<bool, T::Error> {
-        let Some(root) = (match &self.access.0 {
-            Scope::Granted(granted) => granted.buckets.as_ref(),
-            Scope::Everything | Scope::Rewrites => None,
-        }) else {
+        let Scope::Granted(granted) = &self.access.0 else {
             return Ok(false);
         };
-        let sees_limits = tables.counters()?.format >= WITH_LIMITED_ACTIONS;
+        let Some(root) = &granted.buckets else {
+            return Ok(false);
+        };
+        let limited = s3_actions(tables, &granted.user.name)?;
         let may_deny = |entry: &Entry| {
             // JSON can write any letter as a `\u` escape, so a policy with escapes might contain `Deny`, too.
             let settings = String::from_utf8_lossy(&entry.attributes.access);
-            let limits_actions = sees_limits && settings.contains(r#""limited":"#);
-            settings.contains("Deny") || settings.contains("\\u") || limits_actions
+            settings.contains("Deny") || settings.contains("\\u")
         };
-        let (mut path, mut has_policy) = (name.to_owned(), entry.is_some_and(may_deny));
+        let is_limited = entry.is_some_and(Entry::is_directory) && limited.contains_key(name);
+        let (mut path, mut has_policy) = (name.to_owned(), is_limited || entry.is_some_and(may_deny));
         loop {
             let is_judged =
                 || target.directory == InodeId::ROOT && target.path == root.descendant(path.split('/'));
@@ -465,10 +467,8 @@ impl Demand<'_> {
             let Some(record) = tables.directory(directory)? else {
                 return Ok(false);
             };
-            has_policy = tables
-                .entry(record.parent, &record.name)?
-                .as_ref()
-                .is_some_and(may_deny);
+            let above = tables.entry(record.parent, &record.name)?;
+            has_policy = limited.contains_key(&record.name) || above.as_ref().is_some_and(may_deny);
             (directory, path) = (record.parent, format!("{}/{path}", record.name));
         }
     }
@@ -530,6 +530,23 @@ pub fn is_follower<T: ReadTables>(tables: &T, name: &str) -> Result<bool, T::Err
         && !tables
             .indexed(Index::Follower, &format!("{name}/"), 1)?
             .is_empty())
+}
+
+/// Returns the only S3 actions that the user `name` may perform in some buckets, by the name of the bucket. Like a grant,
+/// such a limit belongs to the user, and also applies to a later bucket with that name. The S3 gateways enforce it.
+///
+/// # Errors
+/// Fails if the tables cannot be read.
+pub fn s3_actions<T: ReadTables>(tables: &T, name: &str) -> Result<BTreeMap<String, String>, T::Error> {
+    if tables.counters()?.format < WITH_LIMITED_ACTIONS {
+        return Ok(BTreeMap::new());
+    }
+    let found = tables.indexed(Index::S3Actions, &format!("{name}/"), 1)?;
+    let lines = found.iter().flat_map(|(_, lines)| lines.lines());
+    let lists = lines.filter_map(|line| line.split_once(' '));
+    Ok(lists
+        .map(|(bucket, list)| (bucket.to_owned(), list.to_owned()))
+        .collect())
 }
 
 /// Checks that `subject` may read all metadata and all blocks for a backup.

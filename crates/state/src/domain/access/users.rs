@@ -9,7 +9,7 @@ use minfs_proto::refusals;
 use minfs_proto::sign_on::{is_lasting_origin, is_origin};
 
 use super::indexes::{holder_of, next_uid, replace_user, users_in};
-use super::rights::{Access, first_user, is_below, is_follower, user};
+use super::rights::{Access, first_user, is_below, is_follower, s3_actions, user};
 use super::{people, sign_ins};
 use crate::domain::command::{Applied, Outcome, Refusal, UserChange, UserOp};
 use crate::domain::formats::{
@@ -82,6 +82,7 @@ pub(crate) fn change<T: Tables>(
         UserChange::Add { .. }
         | UserChange::AddKey { .. }
         | UserChange::GrantBackup
+        | UserChange::LimitS3(_)
         | UserChange::LabelKey { .. } => Vec::new(),
     };
     if let Some(leased) = must_wait(tables, &at_stake)? {
@@ -93,6 +94,17 @@ pub(crate) fn change<T: Tables>(
             &format!("{name}/"),
             (!ends_backup).then_some(name),
         )?;
+    }
+    if let UserChange::LimitS3(by_bucket) = change {
+        let lines = String::from_iter(
+            by_bucket
+                .iter()
+                .map(|(bucket, list)| format!("{bucket} {list}\n")),
+        );
+        let lines = Some(lines.as_str()).filter(|lines| !lines.is_empty());
+        tables.set_indexed(Index::S3Actions, &format!("{name}/"), lines)?;
+    } else if *change == UserChange::Delete && !s3_actions(tables, name)?.is_empty() {
+        tables.set_indexed(Index::S3Actions, &format!("{name}/"), None)?;
     }
     if revokes {
         sign_ins::revoke(tables, now_ms, name, Some(&user))?;
@@ -123,7 +135,7 @@ fn max_keys(format: u32, user: &User, change: &UserChange) -> usize {
     }
 }
 
-/// Returns whether a grant or revocation leaves all effective rights of its user intact. In that case the leases of the
+/// Returns whether a change leaves all rights that its user has in a mount intact. In that case the leases of the
 /// user's mounts are not recalled, because an unresponsive mount would miss the recall and lose its session for no
 /// reason.
 pub(crate) fn takes_nothing<T: ReadTables>(tables: &T, op: &UserOp) -> Result<bool, T::Error> {
@@ -131,6 +143,7 @@ pub(crate) fn takes_nothing<T: ReadTables>(tables: &T, op: &UserOp) -> Result<bo
         _ if tables.counters()?.format < WITH_FLUSH_BEFORE_RIGHTS => return Ok(false),
         UserChange::Grant { path, right } => (path.as_str(), Some(*right)),
         UserChange::Revoke { path } => (path.as_str(), None),
+        UserChange::LimitS3(_) => return Ok(true),
         _ => return Ok(false),
     };
     let mut grants = user(tables, &op.user)?.map(|it| it.grants).unwrap_or_default();
@@ -191,6 +204,7 @@ fn check_rights(access: &Access, name: &str, change: &UserChange) -> Result<(), 
         | UserChange::AddKey { .. }
         | UserChange::DeleteKey { .. }
         | UserChange::GrantBackup
+        | UserChange::LimitS3(_)
         | UserChange::LabelKey { .. } => access.check_path(Right::Administer, "/"),
     }
 }
@@ -234,7 +248,7 @@ fn edit(user: &mut User, now_ms: i64, change: &UserChange, max_keys: usize) -> R
     let name = &user.name;
     let too_many = |most: usize, what: &str| Err(refusals::too_many_of_user(most, what, name).into());
     match change {
-        UserChange::Add { .. } | UserChange::Delete | UserChange::GrantBackup => {}
+        UserChange::Add { .. } | UserChange::Delete | UserChange::GrantBackup | UserChange::LimitS3(_) => {}
         UserChange::Grant { path, right } => {
             user.grants.insert(path.to_string(), *right);
             if user.grants.len() > MAX_GRANTS {
@@ -301,6 +315,7 @@ fn is_kept(user: &User, change: &UserChange) -> bool {
         | UserChange::AddKey { .. }
         | UserChange::DeleteKey { .. }
         | UserChange::GrantBackup
+        | UserChange::LimitS3(_)
         | UserChange::LabelKey { .. } => administers(user),
     }
 }

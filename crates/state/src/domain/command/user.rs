@@ -1,5 +1,6 @@
 //! Defines the commands that change users, their grants and their access keys.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use minfs_proto::path::CleanPath;
@@ -36,6 +37,8 @@ pub enum UserChange {
     },
     /// Lets the user follow the cluster with a backup. A revocation at the root ends that.
     GrantBackup,
+    /// Replaces the user's [`s3_actions`](crate::domain::access::rights::s3_actions).
+    LimitS3(BTreeMap<String, String>),
     /// Removes the user's grant at exactly this path.
     Revoke {
         /// The path.
@@ -68,6 +71,7 @@ impl fmt::Debug for UserChange {
         match self {
             UserChange::Add { uid, groups } => write!(f, "Add({uid:?}, {groups:?})"),
             UserChange::GrantBackup => write!(f, "Grant(backup at /)"),
+            UserChange::LimitS3(by_bucket) => write!(f, "LimitS3({by_bucket:?})"),
             UserChange::Delete => write!(f, "Delete"),
             UserChange::Grant { path, right } => write!(f, "Grant({right} at {path})"),
             UserChange::Revoke { path } => write!(f, "Revoke({path})"),
@@ -86,6 +90,7 @@ impl UserOp {
             UserChange::AddKey { id, sealed } => id.len() + sealed.len(),
             UserChange::LabelKey { id, label } => id.len() + label.len(),
             UserChange::DeleteKey { id } => id.len(),
+            UserChange::LimitS3(all) => all.iter().map(|(bucket, list)| bucket.len() + list.len()).sum(),
             UserChange::Delete | UserChange::GrantBackup => 0,
         };
         self.user.len() + change

@@ -85,6 +85,8 @@ pub enum Index {
     SignInExpiry = 9,
     /// From `USER/` to a user who may follow the cluster with a backup. The entry is the only record of that right.
     Follower = 10,
+    /// From `USER/` to the only record of that user's `s3_actions`, with a line `BUCKET ACTIONS` for each bucket.
+    S3Actions = 11,
 }
 
 /// A stored set of rules of single sign-on.

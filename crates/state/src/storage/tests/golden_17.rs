@@ -42,6 +42,12 @@ fn the_small_commands_do_not_change() {
         }),
         b"\xb2\x01\x05\x0a\x01u\x48\x01",
     );
+    let change = UserChange::LimitS3([("b".into(), "A".into())].into());
+    let user = "u".into();
+    assert_ends_with(
+        UserOp { user, change }.into(),
+        b"u\x52\x08\x0a\x06\x0a\x01b\x12\x01A",
+    );
 }
 
 #[test]

@@ -334,7 +334,7 @@ fn no_link_leads_a_gateway_past_a_deny() {
         link("/data/open/b", "../b"),
     ]);
     let keys = ["/top/b/latest/k", "/top/alias/d/k", "/top/open/b/d/k"];
-    for policy in ["Allow", "Deny", "\\u0044eny", r#"{"limited":{}}"#] {
+    for policy in ["Allow", "Deny", "\\u0044eny"] {
         let is_denied = policy != "Allow";
         rig.subject = Subject::Anyone;
         rig.ok(configure("/data/b", Some(policy), None));
