@@ -310,27 +310,15 @@ mod tests {
     use super::*;
 
     /// Answers with the status that the request names.
-    struct Echo;
-
-    impl Service<Request<Status>> for Echo {
-        type Response = Response<()>;
-        type Error = Infallible;
-        type Future = Ready<Result<Response<()>, Infallible>>;
-
-        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-            Poll::Ready(Ok(()))
+    fn echo(request: Request<Status>) -> Ready<Result<Response<()>, Infallible>> {
+        if let Some(operation) = request.extensions().get::<Operation>() {
+            operation.set("make");
         }
-
-        fn call(&mut self, request: Request<Status>) -> Self::Future {
-            if let Some(operation) = request.extensions().get::<Operation>() {
-                operation.set("make");
-            }
-            let status = request.into_body();
-            ready(Ok(match status.code() {
-                tonic::Code::Ok => Response::new(()),
-                _ => status.into_http(),
-            }))
-        }
+        let status = request.into_body();
+        ready(Ok(match status.code() {
+            tonic::Code::Ok => Response::new(()),
+            _ => status.into_http(),
+        }))
     }
 
     fn described() -> Vec<u8> {
@@ -355,7 +343,7 @@ mod tests {
     async fn calls_are_counted_by_method_and_status() {
         let calls = Calls::of(&[&described()], &["p.S"]).with_operations("/p.S/B", &["make"]);
         let request = |path: &str, status| Request::builder().uri(path).body(status).unwrap();
-        let mut echo = Measured::new(Echo, &calls);
+        let mut echo = Measured::new(tower::service_fn(echo), &calls);
         for status in [Status::ok(""), Status::not_found("x"), Status::not_found("y")] {
             echo.call(request("/p.S/A", status)).await.unwrap();
         }

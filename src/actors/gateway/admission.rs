@@ -202,8 +202,8 @@ mod tests {
 
     use minfs_daemon::connections::Limited;
     use tokio::time::timeout_at;
+    use tonic::codegen::Service;
     use tonic::codegen::http::Response;
-    use tonic::codegen::{Context, Poll, Service};
 
     use super::*;
 
@@ -233,33 +233,18 @@ mod tests {
         assert!(admission.limits_of(create, Tenant::default()).is_ok());
     }
 
-    /// Keeps the deadline of its call and never answers.
-    #[derive(Clone, Default)]
-    struct Silent(Arc<std::sync::Mutex<Option<Deadline>>>);
-
-    impl Service<Request<Body>> for Silent {
-        type Response = Response<Body>;
-        type Error = Infallible;
-        type Future = std::future::Pending<Result<Response<Body>, Infallible>>;
-
-        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-            Poll::Ready(Ok(()))
-        }
-
-        fn call(&mut self, request: Request<Body>) -> Self::Future {
-            *self.0.lock().unwrap() = request.extensions().get().copied();
-            std::future::pending()
-        }
-    }
-
     #[actix::test]
     async fn admission_answers_when_the_service_does_not() {
         let tenth = Duration::from_millis(100);
         let hour = Duration::from_secs(3600);
         for (timeout, asked) in [(tenth, None), (tenth, Some("1H")), (hour, Some("100m"))] {
-            let silent = Silent::default();
+            let deadline = std::cell::Cell::new(None::<Deadline>);
+            let silent = tower::service_fn(|request: Request<Body>| {
+                deadline.set(request.extensions().get().copied());
+                std::future::pending::<Result<Response<Body>, Infallible>>()
+            });
             let admission = ClientAdmission::new(1, timeout);
-            let mut limited = Limited::new(silent.clone(), admission.clone());
+            let mut limited = Limited::new(silent, admission.clone());
             let mut request = Request::new(Body::empty());
             if let Some(asked) = asked {
                 request
@@ -274,7 +259,7 @@ mod tests {
             let status = Status::from_header_map(answer.headers()).unwrap();
             assert_eq!(status.code(), tonic::Code::DeadlineExceeded);
             assert!(
-                silent.0.lock().unwrap().unwrap().for_admission() < latest,
+                deadline.get().unwrap().for_admission() < latest,
                 "the shorter timeout counts"
             );
             assert_eq!(admission.requests.taken(), 1, "the response is not sent yet");

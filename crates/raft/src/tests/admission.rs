@@ -1,15 +1,14 @@
 //! Tests which calls the port for peers admits. The service behind the admission layer only counts the calls.
 
 use std::convert::Infallible;
-use std::future::{pending, poll_fn};
-use std::pin::Pin;
+use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use futures::FutureExt;
+use futures::{FutureExt, StreamExt, stream};
 use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
 use minfs_daemon::connections::Limited;
 use tempfile::TempDir;
 use tonic::body::Body;
@@ -17,54 +16,19 @@ use tonic::codegen::http::{Request, Response};
 use tonic::codegen::{BoxFuture, Service};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
+use tower::util::BoxService;
 
 use crate::admission::PeerAdmission;
 use crate::call_metadata::stamp;
 use crate::identity::{ClusterId, Identity};
 
 /// Reads the whole body of each call, and never responds.
-#[derive(Clone, Default)]
-struct Reading(Arc<AtomicUsize>);
-
-impl Service<Request<Body>> for Reading {
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<Response<Body>, Infallible>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        self.0.fetch_add(1, Ordering::Relaxed);
-        let mut body = request.into_body();
-        Box::pin(async move {
-            loop {
-                let frame = poll_fn(|cx| http_body::Body::poll_frame(Pin::new(&mut body), cx));
-                match frame.await {
-                    Some(Ok(_)) => {}
-                    Some(Err(status)) => return Ok(status.into_http()),
-                    None => pending().await,
-                }
-            }
-        })
-    }
-}
-
-/// A body with only the prefix of its message, which announces the length.
-struct PrefixOnly(Option<Bytes>);
-
-impl http_body::Body for PrefixOnly {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        match self.0.take() {
-            Some(bytes) => Poll::Ready(Some(Ok(Frame::data(bytes)))),
-            None => Poll::Pending,
+async fn read_for_ever(mut body: Body) -> Result<Response<Body>, Infallible> {
+    loop {
+        match body.frame().await {
+            Some(Ok(_)) => {}
+            Some(Err(status)) => return Ok(status.into_http()),
+            None => pending().await,
         }
     }
 }
@@ -73,19 +37,24 @@ struct Scene {
     _dir: TempDir,
     identity: Identity,
     seen: Arc<AtomicUsize>,
-    service: Limited<Reading, PeerAdmission>,
+    service: Limited<BoxService<Request<Body>, Response<Body>, Infallible>, PeerAdmission>,
 }
 
 fn scene(calls: usize) -> Scene {
     let dir = TempDir::new().unwrap();
     let identity = Identity::open(dir.path(), "meta-1").unwrap();
     identity.claim(ClusterId::random()).unwrap();
-    let reading = Reading::default();
+    let seen = Arc::<AtomicUsize>::default();
+    let counter = seen.clone();
+    let reading = tower::service_fn(move |request: Request<Body>| {
+        counter.fetch_add(1, Ordering::Relaxed);
+        read_for_ever(request.into_body())
+    });
     Scene {
         _dir: dir,
-        seen: reading.0.clone(),
+        seen,
         service: Limited::new(
-            reading,
+            BoxService::new(reading),
             PeerAdmission::new(
                 identity.clone(),
                 minfs_security::Mode::Off,
@@ -105,7 +74,9 @@ impl Scene {
             stamp(&self.identity, self.identity.incarnation(), &mut metadata).unwrap();
         }
         let prefix = [&[0][..], &bytes.to_be_bytes()].concat();
-        let mut request = Request::new(Body::new(PrefixOnly(Some(prefix.into()))));
+        let frames =
+            stream::iter([Ok::<_, Status>(Frame::data(Bytes::from(prefix)))]).chain(stream::pending());
+        let mut request = Request::new(Body::new(StreamBody::new(frames)));
         *request.uri_mut() = format!("/minfs.raft.{method}").parse().unwrap();
         *request.headers_mut() = metadata.into_headers();
         self.service.call(request)

@@ -26,33 +26,22 @@ impl AdmissionPolicy for NoTime {
     }
 }
 
-/// Answers with so many bytes.
-struct Answers(usize, FairBudget);
-
-impl Service<Request<Body>> for Answers {
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = std::future::Ready<Result<Response<Body>, Infallible>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
+fn answer_of(bytes: usize, budget: &FairBudget) -> Result<Response<Body>, Infallible> {
+    let mut answer = Encoded::new(budget.share(Tenant::default()));
+    for _ in 0..bytes / 1000 {
+        answer.merge(&vec![7_u8; 1000]).unwrap();
     }
-
-    fn call(&mut self, _: Request<Body>) -> Self::Future {
-        let mut answer = Encoded::new(self.1.share(Tenant::default()));
-        for _ in 0..self.0 / 1000 {
-            answer.merge(&vec![7_u8; 1000]).unwrap();
-        }
-        let mut response = Response::new(Body::empty());
-        *response.extensions_mut() = answer.into_response::<()>().into_parts().2;
-        std::future::ready(Ok(response))
-    }
+    let mut response = Response::new(Body::empty());
+    *response.extensions_mut() = answer.into_response::<()>().into_parts().2;
+    Ok(response)
 }
 
 #[tokio::test]
 async fn a_large_answer_that_is_not_read_in_time_ends_and_a_small_one_does_not() {
     for (bytes, code) in [(1000, tonic::Code::Ok), (8 << 20, tonic::Code::DeadlineExceeded)] {
-        let mut service = Limited::new(Answers(bytes, FairBudget::new(16 << 20)), NoTime);
+        let budget = FairBudget::new(16 << 20);
+        let answers = tower::service_fn(|_| std::future::ready(answer_of(bytes, &budget)));
+        let mut service = Limited::new(answers, NoTime);
         let response = service.call(Request::new(Body::empty())).await.unwrap();
         // The timer of the answer is due before this one.
         tokio::time::sleep(Duration::from_millis(1)).await;
