@@ -111,6 +111,7 @@ async fn every_node_moves_and_only_its_own_configuration_says_so() {
         cluster.start_with(moved, &config, &[]);
         cluster.all_know(moved).await;
         cluster.complete().await;
+        writers.learn(&cluster.node(moved).grpc_addr).await;
         writers.go_on(20).await;
     }
     let files = writers.lost_nothing(&cluster, &[0, 1, 2]).await;

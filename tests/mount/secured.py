@@ -49,7 +49,7 @@ def a_personal_mount_does_not_wait_for_ever_for_the_dataservers(a, b):
             with opened(mount.path / "f", os.O_RDONLY | os.O_DIRECT) as old:
                 together(lambda: refused(EHOSTDOWN, os.read, old, 4096), lambda: refused(EHOSTDOWN, os.fsync, new))
         finally:
-            ask("start-dataserver 0")
+            ask("start-secured-dataserver")
         until("the write is stored", lambda: (b / "new").read_bytes() == CONTENT)
 
 

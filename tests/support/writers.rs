@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use minfs_client::Client;
 use minfs_proto::dfs::FileType;
 use tokio::task::JoinHandle;
 
@@ -16,7 +17,7 @@ use super::wait::until;
 pub struct Writers {
     stop: Arc<AtomicBool>,
     count: Arc<AtomicU64>,
-    clients: Vec<JoinHandle<Vec<String>>>,
+    clients: Vec<(Client, JoinHandle<Vec<String>>)>,
 }
 
 impl Writers {
@@ -29,7 +30,8 @@ impl Writers {
         for n in 0..clients {
             let client = cluster.any_client().await;
             let (stop, count) = (stop.clone(), count.clone());
-            tasks.push(tokio::spawn(async move {
+            let kept = client.clone();
+            let task = tokio::spawn(async move {
                 let mut written = Vec::new();
                 while !stop.load(Ordering::Relaxed) {
                     let path = format!("/written/{n}-{:06}", written.len());
@@ -42,7 +44,8 @@ impl Writers {
                     tokio::time::sleep(std::time::Duration::from_millis(15)).await;
                 }
                 written
-            }));
+            });
+            tasks.push((kept, task));
         }
         Writers {
             stop,
@@ -60,13 +63,24 @@ impl Writers {
         .await;
     }
 
+    /// Waits until each client knows the MetaServer at `address`. A client asks for the members only every few seconds.
+    pub async fn learn(&self, address: &String) {
+        let all_know = async || {
+            self.clients
+                .iter()
+                .all(|(it, _)| it.addresses().contains(address))
+                .then_some(())
+        };
+        until("the clients know the new address", EVENTUALLY, all_know).await;
+    }
+
     /// Stops the clients. Asserts that no request failed and that each of these nodes has every file. Returns the number of
     /// files.
     pub async fn lost_nothing(self, cluster: &Cluster, nodes: &[usize]) -> usize {
         self.stop.store(true, Ordering::Relaxed);
         let mut written = BTreeSet::new();
-        for client in self.clients {
-            written.extend(client.await.unwrap());
+        for (_, task) in self.clients {
+            written.extend(task.await.unwrap());
         }
         for n in nodes {
             let there: BTreeSet<_> = list(cluster, *n, "/written").await.into_iter().collect();

@@ -10,6 +10,7 @@ use minfs_proto::admin::GetMetricsRequest;
 use minfs_proto::admin::admin_service_client::AdminServiceClient;
 use minfs_proto::dfs::ListDirectoryRequest;
 use minfs_proto::ids::BlockId;
+use minfs_security::Mode;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
@@ -144,6 +145,7 @@ impl Site {
             }
             ["kill-dataserver", n] => data_servers.kill(n.parse().unwrap()),
             ["start-dataserver", n] => data_servers.start(n.parse().unwrap()),
+            ["start-secured-dataserver"] => data_servers.start_secured(0, cluster, Mode::Required, &[]),
             _ => panic!("unknown request: {request}"),
         }
         0
