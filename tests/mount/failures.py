@@ -24,6 +24,7 @@ def calls_go_on_when_the_leader_and_a_dataserver_are_killed(a, b):
         write_durably(a / "new", content)
         (a / "new").rename(a / str(n))
         assert (b / str(n)).read_bytes() == content
+        assert os.statvfs(a).f_bavail > 0
         written[n] = content
 
     with opened(a / "lock") as held, opened(b / "lock") as other:

@@ -151,21 +151,22 @@ impl Df {
             out.document(&document);
             return Ok(Exit::Ok);
         }
-        let servers = info.data_server.len();
+        // A new leader knows the sizes of a DataServer only after its next heartbeat.
+        let servers = info.data_server.iter().filter(|it| it.capacity > 0).count();
+        let show = |bytes| match servers {
+            0 if !info.data_server.is_empty() => "-".to_owned(),
+            _ => self.units.show(bytes),
+        };
         let rows = [
-            [
-                "capacity",
-                &self.units.show(capacity),
-                &format!("of {servers} DataServers"),
-            ],
+            ["capacity", &show(capacity), &format!("of {servers} DataServers")],
             [
                 "used",
-                &self.units.show(used),
+                &show(used),
                 "on their disks, by MinFS and everything else",
             ],
             [
                 "free",
-                &self.units.show(free),
+                &show(free),
                 "when space is short, the past gives way, but snapshots do not",
             ],
             [

@@ -27,6 +27,8 @@ pub struct DataServer {
     pub free_bytes: u64,
     /// `block_bytes` as a percentage of `block_bytes + free_bytes`.
     pub used_percent: f64,
+    /// Whether the leader has counted the DataServer's blocks. Until then, 0 in the figures above means unknown.
+    pub counted: bool,
     /// The encryption at rest that the DataServer last reported, or `None` if it is not encrypted.
     pub encryption: Option<Encryption>,
     /// The path of the data directory. It is known only for the disks of `minfs server`, and for a disk that has failed
@@ -65,8 +67,19 @@ impl DataServer {
     /// Returns all DataServers in `upkeep`, sorted by id.
     pub(super) fn all(upkeep: &GetUpkeepResponse) -> Vec<DataServer> {
         let mut servers: Vec<_> = upkeep.data_servers.iter().map(DataServer::from).collect();
+        for server in &mut servers {
+            server.counted &= upkeep.fsck_ms_ago.is_some();
+        }
         servers.sort_by(|a, b| a.id.cmp(&b.id));
         servers
+    }
+
+    /// Formats one of the DataServer's figures with `format`, or returns a dash if the leader does not know it yet.
+    pub fn show(&self, figure: u64, format: impl Fn(u64) -> String) -> String {
+        match figure > 0 || self.counted {
+            true => format(figure),
+            false => "-".to_owned(),
+        }
     }
 }
 
@@ -94,6 +107,7 @@ impl From<&DataServerUpkeep> for DataServer {
             },
             encryption: server.encryption.clone(),
             directory: None,
+            counted: server.silent_ms.is_some(),
             blocks: server.blocks,
             block_bytes: server.block_bytes,
             free_bytes: server.free_space,

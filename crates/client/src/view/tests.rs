@@ -118,6 +118,10 @@ fn a_data_server_has_the_state_that_matters_most() {
         assert_eq!(DataServer::from(&server).state, state);
     }
     assert_eq!(DataServer::from(&server).used_percent, 0.0, "without any space");
+    for (silent_ms, shown) in [(None, "-"), (Some(1), "0")] {
+        server.silent_ms = silent_ms;
+        assert_eq!(DataServer::from(&server).show(0, |it| it.to_string()), shown);
+    }
 }
 
 #[test]

@@ -96,6 +96,7 @@ impl From<&DataServer> for Server {
                 )
             }
         };
+        let bytes = server.show(server.block_bytes, size);
         Server {
             name: server.id.clone(),
             kind: "DataServer",
@@ -103,8 +104,10 @@ impl From<&DataServer> for Server {
             level,
             state,
             until,
-            load: format!("{}, {}", count(server.blocks, "block"), size(server.block_bytes)),
-            free: size(server.free_bytes),
+            load: server.show(server.blocks, |blocks| {
+                format!("{}, {bytes}", count(blocks, "block"))
+            }),
+            free: server.show(server.free_bytes, size),
             encryption: encryption_in_words(server.encryption.as_ref()),
             actions,
         }

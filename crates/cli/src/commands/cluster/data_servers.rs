@@ -26,8 +26,7 @@ fn state(server: &DataServer) -> String {
 }
 
 pub(crate) fn document(server: &DataServer) -> Value {
-    let shown =
-        "id address zone alive disk_failure blocks block_bytes free_bytes used_percent encryption directory";
+    let shown = "id address zone alive disk_failure blocks block_bytes free_bytes used_percent counted encryption directory";
     let mut document = fields(server, shown);
     document["state"] = json!(state(server));
     document
@@ -63,10 +62,10 @@ pub(crate) fn print(out: &mut Output, servers: &[DataServer], moving: u64) {
             printable(&server.address),
             printable(zone),
             state(server),
-            server.blocks.to_string(),
-            known(human(server.block_bytes)),
-            known(human(server.free_bytes)),
-            known(format!("{:.1}%", server.used_percent)),
+            server.show(server.blocks, |blocks| blocks.to_string()),
+            known(server.show(server.block_bytes, human)),
+            known(server.show(server.free_bytes, human)),
+            known(server.show(server.block_bytes, |_| format!("{:.1}%", server.used_percent))),
             printable(&encryption_in_words(server.encryption.as_ref())),
             printable(server.directory.as_deref().unwrap_or_default()),
         ]
