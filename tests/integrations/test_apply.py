@@ -227,9 +227,10 @@ class Apply(unittest.TestCase):
         site.start()
         self.assertRegex("".join(problems()), "absent.json.*missing.json.*pipe")
         site.kill()
-        path.write_text("buckets: {other: {policy: {Statement: wrong}}}")
-        done = subprocess.run([servers.PROGRAMS / "minfs", "server", site.data, "--s3", "0", "--apply", path], capture_output=True, timeout=60)
-        self.assertIn(b"would keep its old policy", done.stderr)
+        for text in ["buckets: {other: {policy: {Statement: wrong}}}", "users: {anna: {s3_actions: {/other: []}}}"]:
+            path.write_text(text)
+            done = subprocess.run([servers.PROGRAMS / "minfs", "server", site.data, "--s3", "0", "--apply", path], capture_output=True, timeout=60)
+            self.assertIn(b"would keep its old policy", done.stderr)
 
     def test_gateways_of_a_secured_cluster_apply_it_at_the_same_time(self):
         cluster, path = servers.cluster(), file()

@@ -114,6 +114,18 @@ class LikeMinio(unittest.TestCase):
             self.assertEqual(send_signed("GET", f"{other_url}/link", key=reader)[0], 200)
             self.assertEqual(b"s3_actions" in send_signed("DELETE", url, key=key)[2], status == 403)
 
+    def test_a_limit_is_in_force_before_a_wider_grant_and_binds_an_administrator(self):
+        bucket, url = self.bucket()
+        key = self.site.add_user("rising", f"read /{bucket}")
+        self.site.s3.put_object(Bucket=bucket, Key="k", Tagging="a=b")
+        self.assertEqual(send_signed("GET", f"{url}/k", key=key)[0], 200)
+        user = {"grants": {f"/{bucket}": "administer"}, "s3_actions": {bucket: ["GetObject", "PutObject"]}}
+        self.site.minfs("apply", saved({"users": {"rising": user}}))
+        self.assertEqual([send_signed("DELETE", url + rest, key=key)[0] for rest in ("/k", "?policy=")], [403, 403])
+        self.assertEqual(send_signed("PUT", f"{url}/copy", {"x-amz-copy-source": f"{bucket}/k"}, key=key)[0], 200)
+        user = {"grants": {f"/{bucket}": "read"}, "s3_actions": {bucket: ["GetObject", "DeleteObject"]}}
+        self.assertRegex(self.site.minfs("apply", saved({"users": {"rising": user}})), b"(?s)narrow.*grant read.*widen")
+
     def test_a_limit_of_actions_outlasts_its_bucket_but_not_its_user(self):
         key = self.site.add_user("uploader", "write /later")
         self.site.minfs("apply", saved({"users": {"uploader": {"s3_actions": {"later": ["PutObject"]}}}}))

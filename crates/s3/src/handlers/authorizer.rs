@@ -30,6 +30,12 @@ use crate::store::session::Store;
 use crate::store::settings::{BucketSettings, Versioning};
 use crate::store::versions;
 
+const ABOUT_POLICY: [Action; 3] = [
+    Action::DeleteBucketPolicy,
+    Action::GetBucketPolicy,
+    Action::PutBucketPolicy,
+];
+
 /// The caller of a request that has not been authorized yet.
 pub(crate) struct Authorizer {
     /// The handler's context with only the user's own rights, before a policy adds any.
@@ -157,10 +163,14 @@ impl InBucket<'_> {
     }
 
     /// Returns whether the user's `s3_actions` in this bucket lack `action`. As in MinIO, the tags of a new object count as
-    /// a part of its upload.
+    /// a part of its upload or copy.
     fn withholds(&self, action: Action) -> bool {
-        let is_of_upload =
-            action == Action::PutObjectTagging && self.authorizer.facts.operation != "PutObjectTagging";
+        let operation = self.authorizer.facts.operation;
+        let is_of_upload = match action {
+            Action::PutObjectTagging => operation != "PutObjectTagging",
+            Action::GetObjectTagging | Action::GetObjectVersionTagging => operation == "CopyObject",
+            _ => false,
+        };
         let lacks_it = |list: &String| !list.split(' ').any(|name| name == action.name());
         !is_of_upload && self.actions.as_ref().is_some_and(lacks_it)
     }
@@ -223,13 +233,17 @@ impl InBucket<'_> {
                 (verdict, _) => (verdict, action),
             });
         let verdicts = Vec::from_iter(verdicts);
-        let call = match self.call_for(&verdicts) {
-            // An administrator of the bucket may always read and change its policy. Otherwise a wrong policy could
-            // never be corrected.
-            Err(_) if is_about_policy(actions) && self.is_administered().await? => {
+        let call = match (self.call_for(&verdicts), actions) {
+            // No policy keeps an administrator of the bucket from reading and changing that policy. Otherwise a wrong
+            // one could never be corrected.
+            (Err(_), &[(action, _)])
+                if ABOUT_POLICY.contains(&action)
+                    && !self.withholds(action)
+                    && self.is_administered().await? =>
+            {
                 self.authorizer.as_user()?
             }
-            call => call?,
+            (call, _) => call?,
         };
         self.check_owner(&call).await?;
         Ok(call)
@@ -388,16 +402,6 @@ impl InBucket<'_> {
             None => not_public(),
         }
     }
-}
-
-fn is_about_policy(actions: &[(Action, Option<&str>)]) -> bool {
-    matches!(
-        actions,
-        [(
-            Action::DeleteBucketPolicy | Action::GetBucketPolicy | Action::PutBucketPolicy,
-            _
-        )]
-    )
 }
 
 /// Returns whether a failure is caused by the condition of the cluster, such as an outage, rather than by the contents

@@ -41,7 +41,7 @@ async fn source(
     customer_key: Option<CustomerKey>,
 ) -> S3Result<(ByPolicy, Object, Option<String>)> {
     let (bucket, key, version) = source_of(source)?;
-    let key = authorizer.meant_key(bucket, key.to_owned()).await?;
+    let mut key = authorizer.meant_key(bucket, key.to_owned()).await?;
     let in_bucket = authorizer.in_source(bucket).await?;
     let mut found = in_bucket
         .object(&[Action::GetObject], &key, version, Find::Content)
@@ -54,7 +54,7 @@ async fn source(
         && let Some(sent) = text_of(headers, "x-amz-copy-source").filter(|sent| sent.contains('+'))
         && let Ok(with_spaces) = CopySource::parse(&sent.replace('+', "%20"))
     {
-        let key = authorizer
+        key = authorizer
             .meant_key(bucket, source_of(&with_spaces)?.1.to_owned())
             .await?;
         found = in_bucket
@@ -73,6 +73,12 @@ async fn source(
         }
         found => found?,
     };
+    let copies_tags = authorizer.facts.operation == "CopyObject"
+        && text_of(headers, "x-amz-tagging-directive").as_deref() != Some(TaggingDirective::REPLACE);
+    let may_read_tags = in_bucket.also_allows(Action::GetObjectTagging, (&key, version), &call, &object);
+    if copies_tags && !object.attributes.tags.is_empty() && !may_read_tags.await? {
+        return Err(s3_error!(AccessDenied, "copying tags needs s3:GetObjectTagging"));
+    }
     let versioning = call.session.bucket(bucket).await?.versioning;
     object.unlock(customer_key.as_ref()).await?;
     check_all(headers, "x-amz-copy-source-", &object)?;

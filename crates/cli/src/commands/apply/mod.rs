@@ -18,8 +18,9 @@ use clap::Args;
 use minfs_client::proto::admin::user_change::Change;
 use minfs_client::proto::v1::{Create, Require};
 use minfs_client::{Client, Error, Kind, NewKey, Operation, Reason};
-use minfs_s3::Webhooks;
+use minfs_s3::{KNOWN_FOR, Webhooks};
 use serde_json::json;
+use tokio::time::{Instant, sleep_until};
 
 pub(crate) use self::file::Setup;
 use crate::shared::failure::{Exit, Failure};
@@ -84,8 +85,8 @@ struct ApplyPlan {
     steps: Vec<ApplyStep>,
     kept: Vec<ApplyStep>,
     refused: Pending,
-    /// Whether the setup file's policy for an existing bucket cannot be applied, so that the old policy would stay in
-    /// force.
+    /// Whether the setup file's policy for an existing bucket, or its `s3_actions` for an existing user, cannot be
+    /// applied, so that the old ones would stay in force.
     leaves_open: bool,
 }
 
@@ -103,9 +104,10 @@ impl Apply {
             None => {}
         }
         let is_json = out.json();
+        let mut known_at = Instant::now();
         for steps in steps.chunk_by(is_same_directory) {
             if !self.dry_run {
-                carry_out(client, steps).await?;
+                carry_out(client, steps, &mut known_at).await?;
             }
             for step in steps.iter().filter(|_| !is_json) {
                 out.line(printable(&format!("{}: {}", step.subject, step.what)));
@@ -188,7 +190,7 @@ impl Setup {
         if leaves_open {
             let all = Vec::from_iter(refused.iter().map(|(_, why)| why.to_string()));
             return Err(Failure::Usage(format!(
-                "{}. A bucket would keep its old policy",
+                "{}. A bucket would keep its old policy, or a user her old s3_actions",
                 all.join("; ")
             )));
         }
@@ -198,12 +200,13 @@ impl Setup {
         let file = self.file.display();
         // New users whose `s3_actions` were refused. They get no grant and no key.
         let mut unlimited = Vec::new();
+        let mut known_at = Instant::now();
         for steps in steps.chunk_by(is_same_directory) {
             let subject = &steps[0].subject;
             if unlimited.contains(&subject) {
                 continue;
             }
-            match carry_out(client, steps).await {
+            match carry_out(client, steps, &mut known_at).await {
                 Ok(()) => {}
                 Err(error)
                     if is_away(&error)
@@ -285,22 +288,33 @@ async fn operations_of(client: &Client, steps: &[ApplyStep]) -> Result<Vec<Opera
     Ok(all)
 }
 
-/// Executes `steps`, which is either a single step for a user or all steps for one directory.
-async fn carry_out(client: &Client, steps: &[ApplyStep]) -> Result<(), Error> {
+/// Executes `steps`, which is either a single step for a user or all steps for one directory. `known_at` is the time at
+/// which all gateways know the policies and `s3_actions` that earlier steps have narrowed. No right is given before it.
+async fn carry_out(client: &Client, steps: &[ApplyStep], known_at: &mut Instant) -> Result<(), Error> {
     let client = &client.linearizable();
-    match &steps[0].action {
-        Action::User(name, change) => client.change_user(name, change.clone()).await,
+    let (action, closes) = (&steps[0].action, steps.iter().any(|step| step.closes));
+    if !closes && matches!(action, Action::User(_, Change::Grant(_)) | Action::Key { .. }) {
+        sleep_until(*known_at).await;
+    }
+    match action {
+        Action::User(name, change) => client.change_user(name, change.clone()).await?,
         Action::Key { user, key, replaces } => {
             if *replaces {
                 client
                     .change_user(user, Change::DeleteKey(key.id.clone()))
                     .await?;
             }
-            client.import_key(user, key).await
+            client.import_key(user, key).await?;
         }
-        Action::Directory { .. } => client
-            .change_all(operations_of(client, steps).await?)
-            .await
-            .map(drop),
+        Action::Directory { .. } => drop(client.change_all(operations_of(client, steps).await?).await?),
     }
+    if closes
+        && matches!(
+            action,
+            Action::User(_, Change::LimitS3(_)) | Action::Directory { .. }
+        )
+    {
+        *known_at = Instant::now() + KNOWN_FOR;
+    }
+    Ok(())
 }

@@ -9,11 +9,14 @@ use minfs_client::proto::admin::user_change::Change;
 use minfs_client::proto::admin::{Grant, NewUser, Right, S3Actions, User};
 use minfs_client::proto::limits::{MAX_GRANTS, MAX_KEYS, check_s3_actions};
 use minfs_client::{Client, Error, NewKey, Options, Reason, Source, Token, grants};
+use minfs_s3::setup::ActionList;
 
 use super::file::{self, Setup};
 use super::{Action, ApplyPlan, ApplyStep};
 use crate::shared::failure::Failure;
 use crate::shared::frontend::ADMINISTRATOR;
+
+pub(super) const WIDEN: &str = "widen the s3_actions";
 
 fn step(user: &str, change: Change, prunes: bool) -> ApplyStep {
     let what = match &change {
@@ -23,7 +26,7 @@ fn step(user: &str, change: Change, prunes: bool) -> ApplyStep {
         Change::Revoke(path) => format!("revoke {path}"),
         Change::DeleteKey(id) => format!("delete the key {id}"),
         Change::GrantBackup(_) => "grant backup /".to_owned(),
-        Change::LimitS3(_) => "set the s3_actions".to_owned(),
+        Change::LimitS3(_) => "narrow the s3_actions".to_owned(),
         Change::LabelKey(key) => format!("label the key {}", key.id),
         Change::AddKey(key) => format!("add the key {}", key.id),
     };
@@ -116,7 +119,9 @@ pub(super) async fn plan(
         let found = present.iter().find(|user| user.name == wanted.name);
         let mut own = of_user(client, wanted, found, &mut is_lost).await?;
         let mut checked = check(client, wanted, found, &mut own, setup.prune);
-        checked = checked.and(of_actions(wanted, found).map(|step| own.extend(step)));
+        let limits = of_actions(wanted, found);
+        plan.leaves_open |= limits.is_err() && found.is_some();
+        checked = checked.and(limits.map(|steps| own.extend(steps)));
         // A single sign-on user gets the next free uid, which the author of the file cannot foresee. Refuse a
         // collision, because both users would own the same files.
         let has_its_uid = |it: &&User| wanted.uid == Some(it.uid) && minfs_sign_on::is_person(it);
@@ -242,21 +247,37 @@ async fn of_user(
     Ok(steps)
 }
 
-/// Returns the step that changes the user's `s3_actions`, if one is needed. A limit that the file omits stays.
-fn of_actions(wanted: &file::User, found: Option<&User>) -> Result<Option<ApplyStep>, String> {
+/// Returns the steps that change the user's `s3_actions`. A limit that the file omits stays. Actions are taken away before
+/// the grants change, and added afterwards, so that she never has a right that both the old and the new state lack.
+fn of_actions(wanted: &file::User, found: Option<&User>) -> Result<Vec<ApplyStep>, String> {
     let old = found.map(|user| user.s3_actions.clone()).unwrap_or_default();
-    let mut by_bucket = old.clone();
-    for (bucket, list) in &wanted.s3_actions {
-        match &list.0 {
-            Some(actions) => by_bucket.insert(bucket.clone(), actions.clone()),
-            None => by_bucket.remove(bucket),
+    let (mut common, mut new) = (old.clone(), old.clone());
+    for (bucket, ActionList(list)) in &wanted.s3_actions {
+        let Some(list) = list else {
+            new.remove(bucket);
+            continue;
         };
+        let had = |name: &&str| {
+            old.get(bucket)
+                .is_none_or(|old| old.split(' ').any(|it| it == *name))
+        };
+        common.insert(
+            bucket.clone(),
+            Vec::from_iter(list.split(' ').filter(had)).join(" "),
+        );
+        new.insert(bucket.clone(), list.clone());
     }
-    check_s3_actions(&by_bucket)?;
-    Ok((by_bucket != old).then(|| ApplyStep {
+    check_s3_actions(&common)?;
+    let limit = |by_bucket| step(&wanted.name, Change::LimitS3(S3Actions { by_bucket }), false);
+    let widens = (new != common).then(|| ApplyStep {
+        what: WIDEN.to_owned(),
+        ..limit(new)
+    });
+    let narrows = (common != old).then(|| ApplyStep {
         closes: found.is_some(),
-        ..step(&wanted.name, Change::LimitS3(S3Actions { by_bucket }), false)
-    }))
+        ..limit(common)
+    });
+    Ok(narrows.into_iter().chain(widens).collect())
 }
 
 /// Returns the steps for the right `backup`, which follow the user's other grants and revokes. Revoking `/` takes away
