@@ -75,8 +75,8 @@ async fn source(
     };
     let copies_tags = authorizer.facts.operation == "CopyObject"
         && text_of(headers, "x-amz-tagging-directive").as_deref() != Some(TaggingDirective::REPLACE);
-    let may_read_tags = in_bucket.also_allows(Action::GetObjectTagging, (&key, version), &call, &object);
-    if copies_tags && !object.attributes.tags.is_empty() && !may_read_tags.await? {
+    let may_read_tags = || in_bucket.also_allows(Action::GetObjectTagging, (&key, version), &call, &object);
+    if copies_tags && !object.attributes.tags.is_empty() && !may_read_tags().await? {
         return Err(s3_error!(AccessDenied, "copying tags needs s3:GetObjectTagging"));
     }
     let versioning = call.session.bucket(bucket).await?.versioning;

@@ -97,6 +97,10 @@ impl Encoding {
         )
     }
 
+    pub(crate) fn delimiter(self, sent: Option<String>) -> Option<String> {
+        sent.filter(|text| !text.is_empty()).map(|text| self.of(text))
+    }
+
     pub(crate) fn of(self, text: String) -> String {
         match self.0 {
             true => url_encoded(&text),

@@ -134,10 +134,7 @@ pub(crate) async fn list_objects(
         is_truncated: Some(listed.next.is_some()),
         contents: Some(listed.objects),
         common_prefixes: Some(listed.prefixes),
-        delimiter: input
-            .delimiter
-            .filter(|text| !text.is_empty())
-            .map(|text| encoding.of(text)),
+        delimiter: encoding.delimiter(input.delimiter),
         next_marker: listed.next.map(|next| encoding.marker(next.key)),
         encoding_type: input.encoding_type,
         request_charged: None,
@@ -182,10 +179,7 @@ pub(crate) async fn list_objects_v2(
         next_continuation_token: listed.next.as_ref().map(token_of),
         contents: Some(listed.objects),
         common_prefixes: Some(listed.prefixes),
-        delimiter: input
-            .delimiter
-            .filter(|text| !text.is_empty())
-            .map(|text| encoding.of(text)),
+        delimiter: encoding.delimiter(input.delimiter),
         encoding_type: input.encoding_type,
         start_after: input.start_after.map(|text| encoding.of(text)),
         request_charged: None,

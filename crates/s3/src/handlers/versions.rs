@@ -58,10 +58,7 @@ pub(crate) async fn list_object_versions(
         next_version_id_marker: marker
             .filter(|(_, stored)| *stored > 0)
             .map(|(_, stored)| version_id(stored)),
-        delimiter: input
-            .delimiter
-            .filter(|text| !text.is_empty())
-            .map(|text| encoding.of(text)),
+        delimiter: encoding.delimiter(input.delimiter),
         encoding_type: input.encoding_type,
         ..ListObjectVersionsOutput::default()
     };
