@@ -130,22 +130,15 @@ async fn pass_on(client: Stream, mut server: TcpStream) -> io::Result<()> {
 }
 
 impl Protocol for Relay {
-    fn serve(
-        self: Arc<Self>,
-        socket: TcpStream,
-        connection: Arc<Connection>,
-        stop: Stop,
-    ) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            let opened = self.open(socket, connection.address());
-            let Some((client, server)) = connection.handshake(HANDSHAKE, &stop, opened).await else {
-                return;
-            };
-            connection.mark_used();
-            tokio::select! {
-                () = stop.requested() => {}
-                _ = pass_on(client, server) => {}
-            }
-        })
+    async fn serve(self: Arc<Self>, socket: TcpStream, connection: Arc<Connection>, stop: Stop) {
+        let opened = self.open(socket, connection.address());
+        let Some((client, server)) = connection.handshake(HANDSHAKE, &stop, opened).await else {
+            return;
+        };
+        connection.mark_used();
+        tokio::select! {
+            () = stop.requested() => {}
+            _ = pass_on(client, server) => {}
+        }
     }
 }

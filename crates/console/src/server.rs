@@ -56,39 +56,32 @@ impl Console {
 }
 
 impl Protocol for Server {
-    fn serve(
-        self: Arc<Self>,
-        socket: TcpStream,
-        connection: Arc<Connection>,
-        stop: Stop,
-    ) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            let accepted = self.tls.accept_http(socket);
-            let Some(stream) = connection.handshake(LIMITS.headers, &stop, accepted).await else {
-                return;
+    async fn serve(self: Arc<Self>, socket: TcpStream, connection: Arc<Connection>, stop: Stop) {
+        let accepted = self.tls.accept_http(socket);
+        let Some(stream) = connection.handshake(LIMITS.headers, &stop, accepted).await else {
+            return;
+        };
+        let peer = Arc::new(Peer {
+            connection: connection.clone(),
+            is_encrypted: matches!(stream, Stream::Tls(_)),
+            has_guessed: AtomicBool::new(false),
+        });
+        let handler: http1::Handler = Box::new(move |request| {
+            let (head, body) = request.into_parts();
+            let query = head.uri.query().unwrap_or_default().to_owned();
+            let mut params = Params::default();
+            params.add(query.as_bytes());
+            let request = Request {
+                console: self.console.clone(),
+                peer: peer.clone(),
+                // Use only the last path segment, because a proxy may leave its own prefix in the path.
+                view: head.uri.path().rsplit('/').next().unwrap_or_default().to_owned(),
+                query,
+                headers: head.headers,
+                params,
             };
-            let peer = Arc::new(Peer {
-                connection: connection.clone(),
-                is_encrypted: matches!(stream, Stream::Tls(_)),
-                has_guessed: AtomicBool::new(false),
-            });
-            let handler: http1::Handler = Box::new(move |request| {
-                let (head, body) = request.into_parts();
-                let query = head.uri.query().unwrap_or_default().to_owned();
-                let mut params = Params::default();
-                params.add(query.as_bytes());
-                let request = Request {
-                    console: self.console.clone(),
-                    peer: peer.clone(),
-                    // Use only the last path segment, because a proxy may leave its own prefix in the path.
-                    view: head.uri.path().rsplit('/').next().unwrap_or_default().to_owned(),
-                    query,
-                    headers: head.headers,
-                    params,
-                };
-                Box::pin(routes::answer(head.method, request, body))
-            });
-            http1::serve(stream, connection, stop, LIMITS, handler).await;
-        })
+            Box::pin(routes::answer(head.method, request, body))
+        });
+        http1::serve(stream, connection, stop, LIMITS, handler).await;
     }
 }

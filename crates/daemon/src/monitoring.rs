@@ -113,12 +113,7 @@ struct Pages {
 }
 
 impl Protocol for Pages {
-    fn serve(
-        self: Arc<Self>,
-        socket: TcpStream,
-        connection: Arc<Connection>,
-        stop: Stop,
-    ) -> BoxFuture<'static, ()> {
+    async fn serve(self: Arc<Self>, socket: TcpStream, connection: Arc<Connection>, stop: Stop) {
         let of_requests = connection.clone();
         let handler: http1::Handler = Box::new(move |request| {
             let (pages, connection) = (self.clone(), of_requests.clone());
@@ -132,7 +127,7 @@ impl Protocol for Pages {
             })
         });
         let served = http1::serve(Stream::Plain(socket), connection, stop, LIMITS, handler);
-        Box::pin(async { drop(timeout(CONNECTION_TIMEOUT, served).await) })
+        drop(timeout(CONNECTION_TIMEOUT, served).await);
     }
 }
 

@@ -32,7 +32,7 @@ pub trait Protocol: Send + Sync + 'static {
         socket: TcpStream,
         connection: Arc<Connection>,
         stop: Stop,
-    ) -> BoxFuture<'static, ()>;
+    ) -> impl Future<Output = ()> + Send;
 }
 
 /// A listener, and the limits on the number of its connections.
@@ -80,7 +80,7 @@ impl Port {
 
     /// Serves until `stop` completes, and then until every connection has ended. If the future is dropped, connections end
     /// after the requests that are under way.
-    pub fn serve<'s>(self, protocol: Arc<dyn Protocol>, stop: BoxFuture<'s, ()>) -> BoxFuture<'s, ()> {
+    pub fn serve<'s>(self, protocol: Arc<impl Protocol>, stop: BoxFuture<'s, ()>) -> BoxFuture<'s, ()> {
         let (stopping, stopped) = watch::channel(());
         let table = Table::new(
             self.connections,
@@ -109,16 +109,16 @@ impl Port {
     }
 }
 
-struct Acceptor<'t> {
+struct Acceptor<'t, P> {
     listener: TcpListener,
     table: Arc<Table>,
-    protocol: Arc<dyn Protocol>,
+    protocol: Arc<P>,
     threads: &'t Threads,
     is_vital: bool,
     stop: Stop,
 }
 
-impl Acceptor<'_> {
+impl<P: Protocol> Acceptor<'_, P> {
     async fn run(self) {
         let reserve = Reserve::of_process();
         loop {
@@ -177,7 +177,7 @@ impl Acceptor<'_> {
         let (protocol, stop) = (self.protocol.clone(), self.stop.clone());
         self.threads.spawn(socket, async move |socket| {
             let _held = (place, stop.clone());
-            let _ = Abortable::new(protocol.serve(socket, connection, stop), aborted).await;
+            let _ = Abortable::new(Box::pin(protocol.serve(socket, connection, stop)), aborted).await;
         });
     }
 }

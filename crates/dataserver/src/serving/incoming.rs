@@ -162,46 +162,39 @@ struct Protocols {
 }
 
 impl Protocol for Protocols {
-    fn serve(
-        self: Arc<Self>,
-        socket: TcpStream,
-        connection: Arc<Connection>,
-        stop: Stop,
-    ) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            let Some((mut stream, caller)) = self.grpc.accept(socket, &connection, &stop).await else {
-                return;
-            };
-            let _memory = match self.service.memory.take(Party::of(Some(&caller)), CONNECTION) {
-                Ok(memory) => memory,
-                Err(status) => return log::debug!("a connection was closed: {}", status.message()),
-            };
-            let mut begun = [0; PREFACE.len()];
-            let read = stream.read_exact(&mut begun);
-            if connection
-                .handshake(HANDSHAKE_TIMEOUT, &stop, read)
+    async fn serve(self: Arc<Self>, socket: TcpStream, connection: Arc<Connection>, stop: Stop) {
+        let Some((mut stream, caller)) = self.grpc.accept(socket, &connection, &stop).await else {
+            return;
+        };
+        let _memory = match self.service.memory.take(Party::of(Some(&caller)), CONNECTION) {
+            Ok(memory) => memory,
+            Err(status) => return log::debug!("a connection was closed: {}", status.message()),
+        };
+        let mut begun = [0; PREFACE.len()];
+        let read = stream.read_exact(&mut begun);
+        if connection
+            .handshake(HANDSHAKE_TIMEOUT, &stop, read)
+            .await
+            .is_none()
+        {
+            return;
+        }
+        if begun == minfs_proto::direct_writes::PREFACE && !caller.is_refused() {
+            let served =
+                direct_writes::serve(&self.service, &self.calls, stream, &caller, &connection, &stop);
+            return served
                 .await
-                .is_none()
-            {
-                return;
-            }
-            if begun == minfs_proto::direct_writes::PREFACE && !caller.is_refused() {
-                let served =
-                    direct_writes::serve(&self.service, &self.calls, stream, &caller, &connection, &stop);
-                return served
-                    .await
-                    .unwrap_or_else(|error| log::debug!("direct writes ended: {error}"));
-            }
-            if begun != PREFACE || caller.is_refused() {
-                let stream = (Bytes::copy_from_slice(&begun), stream);
-                return self.grpc.clone().run(stream, caller, connection, stop).await;
-            }
-            tokio::select! {
-                () = stop.requested() => {}
-                served = self.direct_reads.serve(stream, &caller, &connection) => if let Err(error) = served {
-                    log::debug!("direct reads ended: {error}");
-                },
-            }
-        })
+                .unwrap_or_else(|error| log::debug!("direct writes ended: {error}"));
+        }
+        if begun != PREFACE || caller.is_refused() {
+            let stream = (Bytes::copy_from_slice(&begun), stream);
+            return self.grpc.clone().run(stream, caller, connection, stop).await;
+        }
+        tokio::select! {
+            () = stop.requested() => {}
+            served = self.direct_reads.serve(stream, &caller, &connection) => if let Err(error) = served {
+                log::debug!("direct reads ended: {error}");
+            },
+        }
     }
 }

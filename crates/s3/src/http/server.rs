@@ -94,35 +94,28 @@ struct Server {
 }
 
 impl Protocol for Server {
-    fn serve(
-        self: Arc<Self>,
-        socket: TcpStream,
-        connection: Arc<Connection>,
-        stop: Stop,
-    ) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            let accepted = self.tls.accept_http(socket);
-            let Some(stream) = connection.handshake(LIMITS.headers, &stop, accepted).await else {
-                return;
-            };
-            let handler = Arc::new(Handler {
-                peer: Peer {
-                    address: Some(connection.address().to_canonical()),
-                    is_encrypted: matches!(stream, Stream::Tls(_)),
-                },
-                server: self,
-                connection: connection.clone(),
-                has_guessed: AtomicBool::new(false),
-            });
-            let answer: http1::Handler = Box::new(move |request| {
-                let handler = handler.clone();
-                Box::pin(async move {
-                    let answer = close_if_unread(request, |request| handler.count(request)).await;
-                    answer.map(http1::boxed)
-                })
-            });
-            http1::serve(stream, connection, stop, LIMITS, answer).await;
-        })
+    async fn serve(self: Arc<Self>, socket: TcpStream, connection: Arc<Connection>, stop: Stop) {
+        let accepted = self.tls.accept_http(socket);
+        let Some(stream) = connection.handshake(LIMITS.headers, &stop, accepted).await else {
+            return;
+        };
+        let handler = Arc::new(Handler {
+            peer: Peer {
+                address: Some(connection.address().to_canonical()),
+                is_encrypted: matches!(stream, Stream::Tls(_)),
+            },
+            server: self,
+            connection: connection.clone(),
+            has_guessed: AtomicBool::new(false),
+        });
+        let answer: http1::Handler = Box::new(move |request| {
+            let handler = handler.clone();
+            Box::pin(async move {
+                let answer = close_if_unread(request, |request| handler.count(request)).await;
+                answer.map(http1::boxed)
+            })
+        });
+        http1::serve(stream, connection, stop, LIMITS, answer).await;
     }
 }
 

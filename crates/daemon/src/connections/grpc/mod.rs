@@ -97,17 +97,10 @@ pub struct Grpc {
 }
 
 impl Protocol for Grpc {
-    fn serve(
-        self: Arc<Self>,
-        socket: TcpStream,
-        connection: Arc<Connection>,
-        stop: Stop,
-    ) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            if let Some((stream, caller)) = self.accept(socket, &connection, &stop).await {
-                self.run((Bytes::new(), stream), caller, connection, stop).await;
-            }
-        })
+    async fn serve(self: Arc<Self>, socket: TcpStream, connection: Arc<Connection>, stop: Stop) {
+        if let Some((stream, caller)) = self.accept(socket, &connection, &stop).await {
+            self.run((Bytes::new(), stream), caller, connection, stop).await;
+        }
     }
 }
 
