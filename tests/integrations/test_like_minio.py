@@ -123,8 +123,11 @@ class LikeMinio(unittest.TestCase):
         self.site.minfs("apply", saved({"users": {"rising": user}}))
         self.assertEqual([send_signed("DELETE", url + rest, key=key)[0] for rest in ("/k", "?policy=")], [403, 403])
         self.assertEqual(send_signed("PUT", f"{url}/copy", {"x-amz-copy-source": f"{bucket}/k"}, key=key)[0], 200)
-        user = {"grants": {f"/{bucket}": "read"}, "s3_actions": {bucket: ["GetObject", "DeleteObject"]}}
-        self.assertRegex(self.site.minfs("apply", saved({"users": {"rising": user}})), b"(?s)narrow.*grant read.*widen")
+        user = {"grants": {f"/{bucket}": "read"}, "s3_actions": {bucket: ["GetObject", "ListBucket"]}}
+        policy = {"Statement": [{"Effect": "Deny", "Principal": "*", "Action": "s3:ListBucket", "Resource": f"arn:aws:s3:::{bucket}"}]}
+        said = self.site.minfs("apply", saved({"users": {"rising": user}, "buckets": {bucket: {"policy": policy}}}))
+        self.assertEqual(send_signed("GET", url, key=key)[0], 403)
+        self.assertRegex(said, b"(?s)grant read.*narrow.*policy.*widen")
 
     def test_a_limit_of_actions_outlasts_its_bucket_but_not_its_user(self):
         key = self.site.add_user("uploader", "write /later")

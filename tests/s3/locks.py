@@ -130,9 +130,10 @@ def test_a_reader_sees_locks_and_tags_only_as_the_policy_allows(bucket):
     assert (seen(STRANGER), len(seen(S3))) == ({"ObjectLockLegalHoldStatus"}, 3)
     set_policy(bucket, statement(bucket, "GetObjectRetention GetObjectLegalHold", effect="Deny"))
     assert seen(S3) == {"TagCount"}
-    set_policy(bucket, statement(bucket, "GetObjectTagging", effect="Deny"))
-    denied(S3.copy_object, Bucket=bucket, Key="b", CopySource=f"{bucket}/a")
-    S3.copy_object(Bucket=bucket, Key="b", CopySource=f"{bucket}/a", TaggingDirective="REPLACE")
+    for action in ("GetObjectTagging", "PutObjectTagging"):
+        set_policy(bucket, statement(bucket, action, effect="Deny"))
+        denied(S3.copy_object, Bucket=bucket, Key="b", CopySource=f"{bucket}/a")
+        S3.copy_object(Bucket=bucket, Key="b", CopySource=f"{bucket}/a", TaggingDirective="REPLACE")
     # The decision is about the object that is read, even if the key has a newer one by then.
     shown = statement(bucket, "GetObjectTagging", StringEquals={"s3:ExistingObjectTag/a": "shown"})
     set_policy(bucket, statement(bucket, "GetObject"), shown)

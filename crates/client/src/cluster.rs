@@ -1,6 +1,6 @@
 //! Administrative operations: inspecting and changing the cluster's servers, replication and background upkeep.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use minfs_proto::admin::OfferBlocksRequest;
@@ -14,7 +14,7 @@ use minfs_proto::admin::{
     VerifyStateRequest, VerifyStateResponse,
 };
 use minfs_proto::dfs::{
-    ClusterInfo, GetClusterInfoRequest, GetLeaderRequest, GetLeaderResponse, GetReplicationInfoRequest,
+    ClusterInfo, DataServerMsg, GetClusterInfoRequest, GetLeaderRequest, GetLeaderResponse, GetReplicationInfoRequest,
     GetReplicationInfoResponse, HeartbeatRequest, HeartbeatResponse, MetaServerMsg,
 };
 use minfs_proto::shards::Scheme;
@@ -367,6 +367,20 @@ impl Client {
     /// Returns [`Error::NotFound`] if the server is unknown.
     pub async fn check_stop(&self, request: CheckStopRequest) -> Result<CheckStopResponse> {
         rpc::check_stop(self, request).await
+    }
+
+    /// Returns the live DataServers. A new leader knows their sizes only after their next heartbeats, and programs would take
+    /// its zeros for a full disk. So this waits up to 5 s until it knows the size of at least one.
+    #[doc(hidden)]
+    pub async fn sized_data_servers(&self) -> Result<Vec<DataServerMsg>> {
+        let latest = Instant::now() + Duration::from_secs(5);
+        loop {
+            let all = self.cluster_info().await?.data_server;
+            if all.is_empty() || all.iter().any(|it| it.capacity > 0) || Instant::now() >= latest {
+                return Ok(all);
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
     }
 
     /// Asks `server` for the current list of MetaServers, in the background and at most once per [`MEMBERS_INTERVAL`].

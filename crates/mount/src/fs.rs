@@ -90,8 +90,6 @@ pub(crate) struct Fs {
     /// The mounted directory. A mount that has started without its servers serves no request that needs it until it is set.
     pub(crate) root: OnceLock<Address>,
     pub(crate) unlimited: Mutex<Unlimited>,
-    /// The total and the free bytes of the DataServers, as `statfs` last saw them.
-    pub(crate) last_space: Mutex<(u64, u64)>,
     pub(crate) sessions: Sessions,
     inodes: Mutex<Inodes>,
     losses: Mutex<Losses>,
@@ -136,7 +134,6 @@ impl Fs {
             contact: owners.is_personal().then(Contact::new),
             root: OnceLock::new(),
             unlimited: Mutex::default(),
-            last_space: Mutex::default(),
             sessions: Sessions::default(),
             inodes: Mutex::default(),
             losses: Mutex::default(),

@@ -7,7 +7,7 @@ use minfs_client::proto::path::MAX_NAME_BYTES;
 use minfs_client::{Moment, Node};
 
 use crate::errno::{Result, patiently};
-use crate::fs::{Fs, locked};
+use crate::fs::Fs;
 use crate::inodes::ROOT;
 
 const UNIT: u64 = 4096;
@@ -44,7 +44,7 @@ impl Fs {
         }
         let _ = self.leases.drained().await;
         let client = self.client(Moment::PRESENT);
-        let servers = patiently(|| client.cluster_info()).await?.data_server;
+        let servers = patiently(|| client.sized_data_servers()).await?;
         let replicas = self
             .sessions
             .current()
@@ -53,11 +53,6 @@ impl Fs {
         let bytes = |megabytes: i32| u64::try_from(megabytes).unwrap_or(0) * MB / replicas;
         let all: u64 = servers.iter().map(|server| bytes(server.capacity)).sum();
         let free = all.saturating_sub(servers.iter().map(|server| bytes(server.use_capacity)).sum());
-        // A new leader reports 0 until the next heartbeats, which programs would take for a full disk.
-        if all > 0 || servers.is_empty() {
-            *locked(&self.last_space) = (all, free);
-        }
-        let of_servers = *locked(&self.last_space);
 
         let above = self.directories_up_from(number).await;
         let with = |limit: u64, used: u64| (limit, limit.saturating_sub(used));
@@ -72,7 +67,7 @@ impl Fs {
         // left.
         let nearest = |(all, free): (u64, u64), (_, further): (u64, u64)| (all, free.min(further));
         Ok(Space {
-            bytes: bytes.chain([of_servers]).reduce(nearest).unwrap_or_default(),
+            bytes: bytes.chain([(all, free)]).reduce(nearest).unwrap_or_default(),
             files: files.reduce(nearest).unwrap_or((FILES + used_files, FILES)),
         })
     }

@@ -114,15 +114,11 @@ pub(crate) struct Df {
 
 impl Df {
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
-        let (info, root, past) =
-            futures::try_join!(client.cluster_info(), client.stat("/"), client.snapshots())?;
+        let (servers, root, past) =
+            futures::try_join!(client.sized_data_servers(), client.stat("/"), client.snapshots())?;
         let bytes = |mib: i32| u64::try_from(mib).unwrap_or(0) << 20;
-        let capacity: u64 = info.data_server.iter().map(|server| bytes(server.capacity)).sum();
-        let used: u64 = info
-            .data_server
-            .iter()
-            .map(|server| bytes(server.use_capacity))
-            .sum();
+        let capacity: u64 = servers.iter().map(|server| bytes(server.capacity)).sum();
+        let used: u64 = servers.iter().map(|server| bytes(server.use_capacity)).sum();
         let free = capacity.saturating_sub(used);
         let horizon = Moment::of_change(past.horizon).unix_ms();
         // The size of the history is not tracked directly. Derive it from the total that the leader counted in its last
@@ -151,22 +147,23 @@ impl Df {
             out.document(&document);
             return Ok(Exit::Ok);
         }
-        // A new leader knows the sizes of a DataServer only after its next heartbeat.
-        let servers = info.data_server.iter().filter(|it| it.capacity > 0).count();
-        let show = |bytes| match servers {
-            0 if !info.data_server.is_empty() => "-".to_owned(),
-            _ => self.units.show(bytes),
-        };
         let rows = [
-            ["capacity", &show(capacity), &format!("of {servers} DataServers")],
+            [
+                "capacity",
+                &self.units.show(capacity),
+                &format!(
+                    "of {} DataServers",
+                    servers.iter().filter(|it| it.capacity > 0).count()
+                ),
+            ],
             [
                 "used",
-                &show(used),
+                &self.units.show(used),
                 "on their disks, by MinFS and everything else",
             ],
             [
                 "free",
-                &show(free),
+                &self.units.show(free),
                 "when space is short, the past gives way, but snapshots do not",
             ],
             [

@@ -107,7 +107,7 @@ impl From<&DataServerUpkeep> for DataServer {
             },
             encryption: server.encryption.clone(),
             directory: None,
-            counted: server.silent_ms.is_some(),
+            counted: server.silent_ms.is_some() && (server.blocks == 0 || server.block_bytes > 0),
             blocks: server.blocks,
             block_bytes: server.block_bytes,
             free_bytes: server.free_space,

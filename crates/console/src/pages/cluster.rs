@@ -346,7 +346,11 @@ fn unhealthy_files(check: &FileCheck) -> Vec<String> {
 }
 
 fn space([live, past, free]: [Option<f64>; 3], upkeep: Option<&GetUpkeepResponse>) -> Option<Space> {
-    let (live, free) = (live?, free?);
+    // A new leader knows no free space until the DataServers have reported.
+    let (live, free) = (
+        live?,
+        free.filter(|free| *free > 0.0 || upkeep.is_some_and(|it| !it.waiting_for_reports))?,
+    );
     // The bar shows raw disk usage, which includes all replicas of each block. So scale the logical sizes to it.
     let used = upkeep?
         .data_servers

@@ -146,7 +146,7 @@ fn attributes_of_copy(
 }
 
 pub(crate) async fn copy_object(
-    authorizer: Authorizer,
+    mut authorizer: Authorizer,
     request: S3Request<CopyObjectInput>,
 ) -> S3Result<S3Response<CopyObjectOutput>> {
     let input = request.input;
@@ -157,13 +157,18 @@ pub(crate) async fn copy_object(
         .metadata
         .clone()
         .filter(|_| directive == Some(MetadataDirective::REPLACE));
-    let (call, sent, lock) = new_object(&authorizer, bucket, key, &request.headers, metadata).await?;
+    let (mut call, sent, lock) = new_object(&authorizer, bucket, key, &request.headers, metadata).await?;
     let of_copy = key_to_write(&call, bucket, &request.headers).await?;
     let of_source = key_of_source(&call, &request.headers)?;
     let (to_read, source, copy_source_version_id) =
         source(&authorizer, &input.copy_source, &request.headers, of_source).await?;
     let expected = expected_by(&request.headers);
-    let attributes = attributes_of_copy(&input, sent, &source)?;
+    let attributes = attributes_of_copy(&input, sent.clone(), &source)?;
+    // The destination's policy decides about the tags that the copy really gets.
+    if attributes.tags != sent.tags {
+        authorizer.facts.set_tags(&attributes.tags);
+        (call, ..) = new_object(&authorizer, bucket, key, &authorizer.facts.headers, None).await?;
+    }
     let algorithm = input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str);
     let object = write::NewObject {
         bucket,

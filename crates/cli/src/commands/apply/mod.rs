@@ -104,7 +104,7 @@ impl Apply {
             None => {}
         }
         let is_json = out.json();
-        let mut known_at = Instant::now();
+        let mut known_at = [Instant::now(); 2];
         for steps in steps.chunk_by(is_same_directory) {
             if !self.dry_run {
                 carry_out(client, steps, &mut known_at).await?;
@@ -200,7 +200,7 @@ impl Setup {
         let file = self.file.display();
         // New users whose `s3_actions` were refused. They get no grant and no key.
         let mut unlimited = Vec::new();
-        let mut known_at = Instant::now();
+        let mut known_at = [Instant::now(); 2];
         for steps in steps.chunk_by(is_same_directory) {
             let subject = &steps[0].subject;
             if unlimited.contains(&subject) {
@@ -288,33 +288,38 @@ async fn operations_of(client: &Client, steps: &[ApplyStep]) -> Result<Vec<Opera
     Ok(all)
 }
 
-/// Executes `steps`, which is either a single step for a user or all steps for one directory. `known_at` is the time at
-/// which all gateways know the policies and `s3_actions` that earlier steps have narrowed. No right is given before it.
-async fn carry_out(client: &Client, steps: &[ApplyStep], known_at: &mut Instant) -> Result<(), Error> {
+/// Executes `steps`, which is either a single step for a user or all steps for one directory. `known_at` has the times at
+/// which all gateways know the `s3_actions` and the policies of earlier steps. A step that may give a right waits for them.
+async fn carry_out(client: &Client, steps: &[ApplyStep], known_at: &mut [Instant; 2]) -> Result<(), Error> {
     let client = &client.linearizable();
-    let (action, closes) = (&steps[0].action, steps.iter().any(|step| step.closes));
-    if !closes && matches!(action, Action::User(_, Change::Grant(_)) | Action::Key { .. }) {
-        sleep_until(*known_at).await;
-    }
-    match action {
-        Action::User(name, change) => client.change_user(name, change.clone()).await?,
+    let ([limits, policies], closes) = (known_at, steps.iter().any(|step| step.closes));
+    match &steps[0].action {
+        Action::User(name, change @ Change::LimitS3(_)) if closes => {
+            client.change_user(name, change.clone()).await?;
+            *limits = Instant::now() + KNOWN_FOR;
+        }
+        Action::User(name, change) => {
+            if !closes && matches!(change, Change::Grant(_)) || steps[0].what == users::WIDEN {
+                sleep_until(*limits.max(policies)).await;
+            }
+            client.change_user(name, change.clone()).await?;
+        }
         Action::Key { user, key, replaces } => {
             if *replaces {
-                client
-                    .change_user(user, Change::DeleteKey(key.id.clone()))
-                    .await?;
+                let old = Change::DeleteKey(key.id.clone());
+                client.change_user(user, old).await?;
+            } else {
+                sleep_until(*limits.max(policies)).await;
             }
             client.import_key(user, key).await?;
         }
-        Action::Directory { .. } => drop(client.change_all(operations_of(client, steps).await?).await?),
-    }
-    if closes
-        && matches!(
-            action,
-            Action::User(_, Change::LimitS3(_)) | Action::Directory { .. }
-        )
-    {
-        *known_at = Instant::now() + KNOWN_FOR;
+        Action::Directory { .. } => {
+            sleep_until(*limits).await;
+            client.change_all(operations_of(client, steps).await?).await?;
+            if closes {
+                *policies = Instant::now() + KNOWN_FOR;
+            }
+        }
     }
     Ok(())
 }

@@ -284,18 +284,21 @@ async fn try_out(client: &Client, steps: &[ApplyStep]) -> Result<(), Error> {
     }
 }
 
-/// Sorts the steps into a safe order. Old keys and users are removed first, so that they never gain a new right.
-/// Policies change, and `s3_actions` narrow, before grants. A user gets new grants before losing old ones, so that access
-/// is not interrupted when a grant moves to another path.
+/// Sorts the steps into a safe order: those that take rights away, then the buckets, then those that give rights. Unless a
+/// policy changes, a user gets new grants before losing old ones, so that moving a grant does not interrupt her access.
 fn sort(steps: &mut [ApplyStep]) {
     let is_grant = |step: &&ApplyStep| matches!(step.action, Action::User(_, Change::Grant(_)));
     let granted = Vec::from_iter(steps.iter().filter(is_grant).map(|step| step.subject.clone()));
+    let changes_policy = steps
+        .iter()
+        .any(|it| it.closes && matches!(it.action, Action::Directory { .. }));
     steps.sort_by_key(|step| match &step.action {
         Action::User(_, Change::Add(_) | Change::Delete(_) | Change::DeleteKey(_)) => 0,
         Action::User(_, Change::Revoke(_)) if !granted.contains(&step.subject) => 0,
-        Action::Key { replaces: true, .. } => 1,
+        Action::User(..) if step.closes && changes_policy => 0,
         Action::User(..) if step.what == users::WIDEN => 4,
-        Action::Directory { .. } | Action::User(_, Change::LimitS3(_)) => 2,
+        Action::Key { replaces: true, .. } | Action::User(_, Change::LimitS3(_)) => 1,
+        Action::Directory { .. } => 2,
         Action::User(..) => 3,
         Action::Key { .. } => 4,
     });
