@@ -14,8 +14,9 @@ use minfs_proto::admin::{
     VerifyStateRequest, VerifyStateResponse,
 };
 use minfs_proto::dfs::{
-    ClusterInfo, DataServerMsg, GetClusterInfoRequest, GetLeaderRequest, GetLeaderResponse, GetReplicationInfoRequest,
-    GetReplicationInfoResponse, HeartbeatRequest, HeartbeatResponse, MetaServerMsg,
+    ClusterInfo, DataServerMsg, GetClusterInfoRequest, GetLeaderRequest, GetLeaderResponse,
+    GetReplicationInfoRequest, GetReplicationInfoResponse, HeartbeatRequest, HeartbeatResponse,
+    MetaServerMsg,
 };
 use minfs_proto::shards::Scheme;
 use minfs_proto::v1::Block;

@@ -193,10 +193,7 @@ impl Find {
 
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let client = self.at.client(client).await?;
-        let mut paths = glob::expand(&client, &self.paths).await?;
-        if paths.is_empty() {
-            paths.push("/".to_owned());
-        }
+        let paths = glob::expand_or_root(&client, &self.paths).await?;
         let (mut printer, mut all) = (Printer::new(self.long, Units::default(), out), Vec::new());
         let mut print = |entries: Vec<ListingRow>| {
             match (out.json(), self.print0) {

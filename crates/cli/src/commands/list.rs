@@ -54,10 +54,7 @@ impl Ls {
 
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let client = self.at.client(client).await?;
-        let mut paths = glob::expand(&client, &self.paths).await?;
-        if paths.is_empty() {
-            paths.push("/".to_owned());
-        }
+        let paths = glob::expand_or_root(&client, &self.paths).await?;
         let mut printer = Printer::new(self.long, self.units, out);
         match paths.as_slice() {
             [path] if self.deleted => list_deleted(&client, out, path, self.long).await,

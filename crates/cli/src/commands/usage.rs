@@ -44,10 +44,7 @@ struct Total {
 impl Du {
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let client = self.at.client(client).await?;
-        let mut paths = glob::expand(&client, &self.paths).await?;
-        if paths.is_empty() {
-            paths.push("/".to_owned());
-        }
+        let paths = glob::expand_or_root(&client, &self.paths).await?;
         let mut documents = Vec::new();
         for path in paths {
             let node = client.stat_link(&path).await?;

@@ -26,6 +26,11 @@ pub(crate) async fn expand(client: &Client, paths: &[String]) -> Result<Vec<Stri
     Ok(expanded)
 }
 
+pub(crate) async fn expand_or_root(client: &Client, paths: &[String]) -> Result<Vec<String>, Failure> {
+    let root = ["/".to_owned()];
+    expand(client, if paths.is_empty() { &root } else { paths }).await
+}
+
 async fn matches(client: &Client, path: &str) -> Result<Vec<String>, Error> {
     if !path.contains(WILDCARDS) || exists(client, path).await? {
         return Ok(Vec::new());

@@ -78,19 +78,23 @@ fn leases_follow_a_directory_that_their_session_moves() {
     assert_eq!(Vec::from_iter(records.0.clone()), [((TOTAL, 0, 0), Vec::new())]);
 }
 
+fn recalled(progress: u64) -> Standing {
+    Standing {
+        session: 1,
+        recall: 1,
+        last_recall: 1,
+        has_reads: false,
+        has_ended: false,
+        progress,
+    }
+}
+
 #[test]
 fn a_session_whose_queue_moves_keeps_its_write_lease_for_one_full_queue() {
     let ends_after = |moves: u32| {
         let mut watchdog = Watchdog::default();
         (0..10_000).find(|&n| {
-            let standing = Standing {
-                session: 1,
-                recall: 1,
-                last_recall: 1,
-                has_reads: false,
-                has_ended: false,
-                progress: n.min(moves).into(),
-            };
+            let standing = recalled(n.min(moves).into());
             !watchdog
                 .check(END_SLOW_AFTER / 2 * n, &[standing], |_| Duration::ZERO)
                 .is_empty()
@@ -101,14 +105,7 @@ fn a_session_whose_queue_moves_keeps_its_write_lease_for_one_full_queue() {
 
 #[test]
 fn a_session_keeps_its_write_lease_while_the_log_refuses_its_changes() {
-    let standing = Standing {
-        session: 1,
-        recall: 1,
-        last_recall: 1,
-        has_reads: false,
-        has_ended: false,
-        progress: 0,
-    };
+    let standing = recalled(0);
     let mut watchdog = Watchdog::default();
     let ends_after = (0..100).find(|&n| {
         let now = END_SLOW_AFTER / 2 * n;

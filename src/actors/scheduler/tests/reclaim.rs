@@ -227,25 +227,14 @@ const LONG: Duration = Duration::from_secs(1000);
 #[actix::test]
 async fn the_past_expires_when_leaders_have_served_for_the_whole_time_since() {
     let mut harness = Harness::leading(keeping(LONG), 0).await;
-    let served = |ms| {
-        harness
-            .state
-            .apply(Op::Upkeep(UpkeepOp::AddServedTime { ms }))
-            .unwrap()
-    };
+    let served = |ms| Op::Upkeep(UpkeepOp::AddServedTime { ms });
     let long = LONG.as_millis() as u64;
     let first = harness.delete_a_file("/first");
-    served(1);
+    harness.state.apply(served(1)).unwrap();
     harness.delete_a_file("/second");
-    served(long - 1);
+    harness.state.apply(served(long - 1)).unwrap();
     assert_eq!(harness.reclaims().await, [], "one millisecond is missing");
-    let served = |ms| {
-        harness
-            .state
-            .apply(Op::Upkeep(UpkeepOp::AddServedTime { ms }))
-            .unwrap()
-    };
-    served(1);
+    harness.state.apply(served(1)).unwrap();
     assert_eq!(harness.reclaims().await, [reclaim(first)]);
     assert_eq!(harness.past(), ["second"]);
     assert_eq!(harness.reclaims().await, []);
