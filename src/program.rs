@@ -11,8 +11,8 @@ use std::process::ExitCode;
 use clap::Parser;
 use minfs_daemon::at_rest;
 use minfs_daemon::logging::{self, Logging};
+use minfs_daemon::signals::StopSignals;
 use minfs_security::{Tls, settings as security};
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::config::arguments::{Arguments, Command, NodeArguments};
 use crate::config::{self, Config, NodeSettings};
@@ -270,23 +270,14 @@ fn failure(error: &NodeError) -> ExitCode {
 }
 
 async fn serve(settings: NodeSettings, bootstrap: bool) -> ExitCode {
-    let (Ok(mut terminate), Ok(mut interrupt)) =
-        (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
-    else {
+    let Ok(mut signals) = StopSignals::listen() else {
         log::error!("cannot listen for signals");
         return ExitCode::FAILURE;
     };
-    let stop_signal = async move {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-    };
-    let mut stop_signal = std::pin::pin!(stop_signal);
     // Handle signals during the start too, because the start may wait a long time for disk space.
     let started = tokio::select! {
         started = Node::start(settings, bootstrap) => started,
-        () = &mut stop_signal => return ExitCode::SUCCESS,
+        _ = signals.next() => return ExitCode::SUCCESS,
     };
     let mut node = match started {
         Ok(node) => node,
@@ -294,7 +285,7 @@ async fn serve(settings: NodeSettings, bootstrap: bool) -> ExitCode {
     };
     let removed = node.removed();
     tokio::select! {
-        () = stop_signal => {}
+        _ = signals.next() => {}
         () = removed => log::info!(
             "this node belongs to no cluster any more, so it stops. Its data directory can be deleted"
         ),

@@ -29,12 +29,12 @@ use minfs_cli::{ServerArguments, Startup};
 use minfs_client::{Client, Options, Source};
 use minfs_daemon::logging::{self, Logging, LoggingError};
 use minfs_daemon::private;
+use minfs_daemon::signals::StopSignals;
 use minfs_daemon::tuning::Tuning;
 use minfs_dataserver::DataServer;
 use minfs_proto::admin::Condition;
 use minfs_security::accounts::Owner;
 use tokio::runtime::Builder;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -102,13 +102,7 @@ fn say(message: &str) {
 /// Runs the servers on other threads, and waits until they end or a signal arrives. It may return before the servers
 /// have stopped cleanly, which loses no stored data.
 async fn supervise(arguments: ServerArguments) -> Result<()> {
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    let mut signalled = async || {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-    };
+    let mut signals = StopSignals::listen()?;
     let (stop, stopped) = oneshot::channel();
     let (end, mut ended) = oneshot::channel();
     let is_ready = Arc::new(AtomicBool::new(false));
@@ -122,7 +116,7 @@ async fn supervise(arguments: ServerArguments) -> Result<()> {
         })?;
     tokio::select! {
         ended = &mut ended => return ended?,
-        () = signalled() => {}
+        _ = signals.next() => {}
     }
     if !is_ready.load(Ordering::SeqCst) {
         return Ok(());
@@ -130,7 +124,7 @@ async fn supervise(arguments: ServerArguments) -> Result<()> {
     drop(stop);
     tokio::select! {
         ended = ended => ended?,
-        () = signalled() => Ok(()),
+        _ = signals.next() => Ok(()),
         () = sleep(STOP_WITHIN) => Ok(()),
     }
 }

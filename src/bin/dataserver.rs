@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use clap::{CommandFactory, FromArgMatches};
 use minfs_daemon::at_rest;
+use minfs_daemon::signals::StopSignals;
 use minfs_dataserver::block_store::BlockStore;
 use minfs_dataserver::{Arguments, DataServer, Settings};
-use tokio::signal::unix::{SignalKind, signal};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -106,9 +106,7 @@ async fn start(
 }
 
 async fn serve(settings: Settings, encryption: &at_rest::Arguments) -> ExitCode {
-    let (Ok(mut terminate), Ok(mut interrupt)) =
-        (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
-    else {
+    let Ok(mut signals) = StopSignals::listen() else {
         log::error!("cannot listen for signals");
         return ExitCode::FAILURE;
     };
@@ -117,8 +115,7 @@ async fn serve(settings: Settings, encryption: &at_rest::Arguments) -> ExitCode 
         // unused.
         let started = tokio::select! {
             started = start(settings.clone(), encryption.clone()) => started,
-            _ = terminate.recv() => return ExitCode::SUCCESS,
-            _ = interrupt.recv() => return ExitCode::SUCCESS,
+            _ = signals.next() => return ExitCode::SUCCESS,
         };
         let mut server = match started {
             Ok(server) => server,
@@ -129,8 +126,7 @@ async fn serve(settings: Settings, encryption: &at_rest::Arguments) -> ExitCode 
         };
         let disk_mounted = server.disk_mounted();
         let starts_again = tokio::select! {
-            _ = terminate.recv() => false,
-            _ = interrupt.recv() => false,
+            _ = signals.next() => false,
             () = disk_mounted => true,
             error = server.failed() => {
                 log::error!("{error}");

@@ -8,7 +8,7 @@
 //!   detects damage in small files, and [`at_rest`] manages encryption.
 //! - Disks: [`mounts`], [`free_space`] and [`slow_disk`] detect unmounted, full and slow disks. [`copies`] deals with
 //!   copied data directories.
-//! - Memory: [`usable_memory`] says how large caches may be.
+//! - The process: [`usable_memory`] says how large caches may be, and [`signals`] when to stop.
 //! - User input: [`values`], [`times`], [`addresses`] and [`yaml`] parse settings and arguments. [`tuning`] defines a
 //!   DataServer's options.
 //! - Monitoring: [`logging`] writes the log and [`record`] the audit log. [`monitoring`] serves [`metrics`] over HTTP,
@@ -33,6 +33,7 @@ pub mod problems;
 pub mod record;
 pub mod secret_files;
 pub mod shell;
+pub mod signals;
 pub mod slow_disk;
 pub mod times;
 pub mod tuning;

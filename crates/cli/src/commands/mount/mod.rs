@@ -21,11 +21,12 @@ use minfs_daemon::connections::ConnectionMetrics;
 use minfs_daemon::listener::bind_named;
 use minfs_daemon::logging::{self, Logging, LoggingError};
 use minfs_daemon::monitoring;
+use minfs_daemon::signals::StopSignals;
 use minfs_daemon::values::parse_bytes;
 use minfs_mount::Mounted;
 use serde_json::json;
 use tokio::net::TcpListener;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 
 use crate::shared::connection::Connection;
 use crate::shared::environment::Environment;
@@ -136,12 +137,12 @@ fn in_foreground(mount: Mount, connection: Connection, out: &mut Output) -> Resu
 }
 
 async fn serve(mount: Mount, connection: Connection, out: &mut Output) -> Result<Exit, Failure> {
-    let mut signals = Signals::listen().map_err(local("signals"))?;
+    let mut signals = StopSignals::listen().map_err(local("signals"))?;
     let directory = mount.directory();
     let directory = std::path::absolute(directory).map_err(local(directory))?;
     let mut mounted = tokio::select! {
         mounted = mount.start(connection, &directory) => mounted?,
-        exit = signals.next() => return Ok(exit),
+        exit = exit_of_next(&mut signals) => return Ok(exit),
     };
     let (path, shown) = (mount.path(), directory.display().to_string());
     log::info!("mounted {path} at {shown}");
@@ -162,7 +163,7 @@ async fn serve(mount: Mount, connection: Connection, out: &mut Output) -> Result
     log::info!("unmounting {shown}; a second signal ends the process at once");
     tokio::select! {
         ended = mounted.unmount() => Ok(ended.map(|()| Exit::Ok)?),
-        exit = signals.next() => {
+        exit = exit_of_next(&mut signals) => {
             log::error!("{shown}: buffered writes may be lost");
             Ok(exit)
         }
@@ -260,21 +261,9 @@ impl From<minfs_mount::Error> for Failure {
     }
 }
 
-/// Listeners for SIGINT and SIGTERM. They stay registered, so a signal between two calls of `next` is not lost.
-struct Signals(Signal, Signal);
-
-impl Signals {
-    fn listen() -> io::Result<Self> {
-        Ok(Self(
-            signal(SignalKind::interrupt())?,
-            signal(SignalKind::terminate())?,
-        ))
-    }
-
-    async fn next(&mut self) -> Exit {
-        tokio::select! {
-            _ = self.0.recv() => Exit::Interrupted,
-            _ = self.1.recv() => Exit::Terminated,
-        }
+async fn exit_of_next(signals: &mut StopSignals) -> Exit {
+    match signals.next().await == SignalKind::interrupt() {
+        true => Exit::Interrupted,
+        false => Exit::Terminated,
     }
 }
