@@ -51,8 +51,7 @@ def at_most(count, prepare, a, b, *, total, untimed, timed=0.5):
         entries = ask("log-index") - before
         found[name] = {"total": round(entries / count, 3), "untimed": round((entries - excused) / count, 3)}
         assert found[name]["untimed"] <= untimed, found
-        if IS_OPTIMIZED:
-            assert found[name]["total"] <= total, found
+        assert found[name]["total"] <= total or not IS_OPTIMIZED, found
     return json.dumps(found)
 
 
@@ -66,6 +65,7 @@ def source_tree():
 def tar(a, b):
     source = source_tree()
     run("tar", "-C", source, "-cf", source / "tar", "tree")
+    run("tar", "-C", a, "-xf", source / "tar")  # Not counted: a new session needs about five entries to reach full requests.
     counts = at_most(FILES, lambda here, _: lambda: run("tar", "-C", here, "-xf", source / "tar"), a, b, total=0.1, untimed=0.12)
     assert differences(source / "tree", b / "quota/tree") == []
     return counts
