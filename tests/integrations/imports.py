@@ -199,6 +199,18 @@ class ImportCases:
                 self.imported(bucket, "--delete", url=proxy.url)
                 self.assert_same(bucket)
 
+    def test_another_server_with_the_same_bucket_needs_overwrite(self):
+        bucket = self.bucket(versioning=True)
+        self.old.put_object(Bucket=bucket, Key="k", Body=b"first")
+        self.imported(bucket)
+        other = Server(MINFS_BUCKETS=bucket)
+        other.s3.put_object(Bucket=bucket, Key="k", Body=b"second")
+        self.assertIn(self.url, self.imported("--delete", url=other.endpoint, failures=1)["failed"][0]["reason"])
+        self.assert_same(bucket)
+        self.imported("--overwrite", url=other.endpoint)
+        self.assertEqual(self.read(bucket, "k"), b"second")
+        self.imported(bucket, failures=1)
+
     def test_an_object_that_is_written_just_after_the_listing_keeps_its_time_and_its_versions(self):
         for versioning in (False, True):
             bucket, proxy = self.bucket(versioning), RoughProxy(self.url)

@@ -84,8 +84,8 @@ class Journey(unittest.TestCase):
             old.put_object(Bucket="photos", Key=key, Body=b"x", Tagging="k=v")
 
         guide = "".join(re.findall(r"```sh\n(.*?)```", (servers.ROOT / "docs/guides/from-minio.md").read_text(), re.S))
-        done = peers.shell(guide.replace("http://minio:9000", url), home, MINFS_SERVER=site.options[1],
-                           MINIO_ROOT_USER=servers.KEY[0], MINIO_ROOT_PASSWORD=servers.KEY[1])
+        variables = {"MINFS_SERVER": site.options[1], "MINIO_ROOT_USER": servers.KEY[0], "MINIO_ROOT_PASSWORD": servers.KEY[1]}
+        done = peers.shell(guide.replace("http://minio:9000", url), home, **variables)
         self.assertEqual(done.returncode, 0, done)
         reported = set(re.findall(r"NOT IMPORTED: (.*?):", done.stdout))
         self.assertEqual(reported, {"user admin", "user reader", "user gone", "service account service"}, done)
@@ -117,6 +117,9 @@ class Journey(unittest.TestCase):
         for user in ("shop-user", "admin", "reader", "gone", "service"):
             self.assertLessEqual(allowed(site.endpoint, user), allowed(url, user), user)
         self.assertEqual(allowed(site.endpoint, "shop-user"), allowed(url, "shop-user"))
+        promote = "mc admin policy attach old readwrite --user shop-user\n"
+        peers.shell(promote + guide.replace("http://minio:9000", url), home, **variables)
+        servers.until("the limit has ended", lambda: ("delete_object_tagging", "other") in allowed(site.endpoint, "shop-user"))
         done = peers.shell("mc ready new && mc mb new/more && mc anonymous set download new/more && mc find new/photos --tags k=v")
         self.assertIn("public/a.jpg", done.stdout, done)
         self.assertIn("minfs user", peers.shell("mc admin user list new").stderr)

@@ -1,5 +1,6 @@
 //! Creates, lists and deletes buckets, and switches their versioning.
 
+use minfs_client::files::time_of;
 use minfs_client::proto::object_keys::is_bucket_name;
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
@@ -38,9 +39,12 @@ pub(crate) async fn list_buckets(
             && after.as_deref().is_none_or(|after| name > after)
     };
     let found = buckets::buckets(&call.session, is_wanted, most + 1).await?;
-    let buckets = found.into_iter().map(|(name, version)| Bucket {
-        creation_date: Some(time_of_change(version)),
-        name: Some(name),
+    let buckets = found.into_iter().map(|node| Bucket {
+        creation_date: Some(match node.created {
+            Some(created) => time_of(created.ms).into(),
+            None => time_of_change(node.version),
+        }),
+        name: Some(node.name),
         bucket_region: None,
     });
     let mut buckets: Vec<Bucket> = buckets.collect();

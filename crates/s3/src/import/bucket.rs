@@ -37,6 +37,9 @@ const IMPORTED_SETTINGS: &str = "s3.imported.settings";
 /// The extended attribute of a bucket with the URL from which it was last imported, as JSON.
 const IMPORTED_FROM: &str = "s3.imported.from";
 
+/// The extended attribute of a bucket with the time at which the source has created it, as JSON.
+const IMPORTED_CREATED: &str = "s3.imported.created";
+
 /// The extended attribute that marks a bucket which had objects of its own before its first import.
 const SHARED: &str = "s3.imported.shared";
 
@@ -266,6 +269,41 @@ pub(super) fn is_from(bucket: &Node, source: &Source) -> bool {
         .is_some_and(|json| parsed(json) == source.remote.url())
 }
 
+/// Records where the bucket comes from. Refuses a bucket of the same name from another server, because the import would
+/// replace and delete the objects of the first one. A server with a new URL is recognized by the bucket's creation time.
+async fn record_source(run: &Run) -> Result<()> {
+    let bucket = node(run).await?;
+    let created = match run.source.buckets().await {
+        Ok(all) => all.get(&run.bucket).copied().flatten(),
+        Err(error) if error.is_unanswered() => return Err(error),
+        // A key that may read one bucket need not be allowed to list all.
+        Err(_) => None,
+    };
+    let is_this_cluster = created.is_some() && created == bucket.created.map(|time| time.ms);
+    let recorded = |name| bucket.extended.get(name).map(|json| parsed(json));
+    let is_same_time = created.is_some() && recorded(IMPORTED_CREATED) == Some(json!(created));
+    let is_same_url = is_from(&bucket, &run.source);
+    if is_this_cluster || is_same_url && (is_same_time || created.is_none()) {
+        return Ok(());
+    }
+    if let Some(url) = recorded(IMPORTED_FROM)
+        && !(is_same_url || is_same_time || run.options.overwrite)
+    {
+        return Err(ImportError::Refused(format!(
+            "it was imported from {url}, and this source seems to be another server: import it below another --root, \
+             or let it replace the objects and settings of the first with --overwrite"
+        )));
+    }
+    if !run.options.dry_run {
+        let path = run.session.bucket_path(&run.bucket);
+        let url = Setting::Attribute(IMPORTED_FROM, json!(run.source.remote.url()));
+        let mut steps = url.operations(&path, &bucket)?;
+        steps.extend(Setting::Attribute(IMPORTED_CREATED, json!(created)).operations(&path, &bucket)?);
+        run.session.client().change_all(steps).await?;
+    }
+    Ok(())
+}
+
 /// Refuses the first import into a bucket whose own policy or ACL could open the imported objects to others, or whose
 /// own objects the source's settings could harm.
 async fn check_own_access(run: &Run) -> Result<()> {
@@ -320,9 +358,7 @@ pub(super) async fn begin(run: &Run, kind: &Kind) -> Result<()> {
         run.tell(Event::Updated(format!("{bucket}: new bucket")));
     }
     check_own_access(run).await?;
-    if !options.dry_run && !is_from(&node(run).await?, &run.source) {
-        buckets::set_bucket(session, bucket, IMPORTED_FROM, Some(&run.source.remote.url())).await?;
-    }
+    record_source(run).await?;
     set(run, "versioning", Setting::Versioning(kind.versioning)).await?;
     if kind.lock.is_some() && !options.dry_run && node(run).await?.bucket_lock.is_none() {
         buckets::set_object_lock(session, bucket, BucketLock::default()).await?;

@@ -117,7 +117,8 @@ impl Policies<'_> {
             && self.texts(&statement["Resource"]).iter().any(is_meant)
     }
 
-    fn may_deny(&self, statement: &Value, action: &str, place: &str) -> bool {
+    /// Returns whether `statement` may apply to `action` somewhere in `place`.
+    fn touches(&self, statement: &Value, action: &str, place: &str) -> bool {
         let overlaps = |resource: &String| {
             let begin = if fixed(resource) == resource {
                 format!("{}/", resource.trim_end_matches('/'))
@@ -127,9 +128,7 @@ impl Policies<'_> {
             begin.starts_with(place) || place.starts_with(&begin)
         };
         let resources = self.texts(&statement["Resource"]);
-        statement["Effect"] != "Allow"
-            && names(statement, action)
-            && (resources.is_empty() || resources.iter().any(overlaps))
+        names(statement, action) && (resources.is_empty() || resources.iter().any(overlaps))
     }
 
     fn is_allowed(&self, action: (Action, &str, Subject), place: &str) -> bool {
@@ -154,7 +153,7 @@ impl Policies<'_> {
                         .sets
                         .iter()
                         .flatten()
-                        .any(|it| self.may_deny(it, action.1, place))
+                        .any(|it| it["Effect"] != "Allow" && self.touches(it, action.1, place))
             })
     }
 
@@ -205,10 +204,7 @@ impl Policies<'_> {
             rights.insert(place, right);
         }
         for bucket in rights.keys().filter_map(|place| Some(place.split_once('/')?.0)) {
-            result.actions.extend(
-                self.actions_in(bucket, &rights)
-                    .map(|names| (bucket.to_owned(), names)),
-            );
+            self.limit_actions(bucket, &rights, &mut result);
         }
         for statement in self
             .sets
@@ -222,13 +218,14 @@ impl Policies<'_> {
         result
     }
 
-    /// Returns the actions that the policies allow wherever `rights` allow them in `bucket`. Returns `None` if those are
-    /// all that `rights` allow.
-    fn actions_in(&self, bucket: &str, rights: &BTreeMap<String, Right>) -> Option<Vec<&'static str>> {
+    /// Limits the user to the actions that the policies allow wherever `rights` allow them in `bucket`, unless those are
+    /// all that `rights` allow. The limit holds for the whole bucket, so an action that only some folders allow is lost.
+    fn limit_actions(&self, bucket: &str, rights: &BTreeMap<String, Right>, result: &mut Translation) {
         let inside = rights
             .iter()
             .filter(|(place, _)| place.starts_with(&format!("{bucket}/")));
         let mut allowed = Vec::new();
+        let mut lost = Vec::new();
         let mut withholds = false;
         for &action in Action::ALL {
             let mut places = inside
@@ -240,14 +237,24 @@ impl Policies<'_> {
             }
             // Many clients ask for the location before anything else, and it reveals nothing.
             if action.0 == Action::GetBucketLocation
-                || places.all(|(place, _)| self.is_allowed(action, place))
+                || places.clone().all(|(place, _)| self.is_allowed(action, place))
             {
                 allowed.push(action.1);
             } else {
                 withholds = true;
+                if places.any(|(place, _)| self.is_allowed(action, place)) {
+                    lost.push(action.1);
+                }
             }
         }
-        withholds.then_some(allowed)
+        if withholds {
+            result.actions.insert(bucket.to_owned(), allowed);
+        }
+        if !lost.is_empty() {
+            result
+                .lost
+                .insert(format!("{} in only a part of {bucket}", lost.join(", ")));
+        }
     }
 
     /// Describes what `statement` allows beyond `rights`.
@@ -279,15 +286,20 @@ impl Policies<'_> {
                         .iter()
                         .any(|(place, right)| wanted.starts_with(place) && *right >= action.right())
                 };
-                let is_granted_for_prefixes = action == Action::ListBucket
+                let is_granted_for_prefixes = subject == Subject::Bucket
                     && !prefixes.is_empty()
                     && prefixes
                         .iter()
                         .all(|prefix| is_granted(&format!("{begin}{}", fixed(prefix))));
                 let matters = MAIN.contains(&action)
-                    || action.right() == Right::Administer
+                    || action != Action::GetBucketLocation
                         && self.texts(&statement["Action"]).contains(&format!("s3:{name}"));
+                let was_held = self.sets.iter().all(|set| {
+                    set.iter()
+                        .any(|it| it["Effect"] == "Allow" && self.touches(it, name, &begin))
+                });
                 matters
+                    && was_held
                     && !(is_bucket && subject == Subject::Object)
                     && names(statement, name)
                     && !is_granted(&begin)
@@ -337,7 +349,17 @@ mod tests {
 
     #[test]
     fn a_right_needs_all_its_main_actions_and_no_denial() {
-        let cases: [(&[&str], &str, bool); 13] = [
+        let cases: [(&[&str], &str, bool); 15] = [
+            (
+                &["Allow GetObject,ListBucket one/*", "Allow * one/pub/*"],
+                "Read/one Write/one/pub",
+                true,
+            ),
+            (
+                &["Allow * one/*", "Allow GetObjectTagging one2/*"],
+                "Administer/one",
+                true,
+            ),
             (&["Allow * *"], "Write Administer/one Administer/one2", false),
             (&["Allow * one/*"], "Administer/one", false),
             (&["Allow GetObject *"], "", true),
@@ -378,7 +400,11 @@ mod tests {
     }
 
     #[test]
-    fn a_service_account_gets_no_more_than_its_parent() {
+    fn a_service_account_gets_and_loses_no_more_than_its_parent_has() {
+        assert_eq!(
+            translated(&[&["Allow * one/*"], &["Allow * one/*,one2/*"]]),
+            ("Administer/one".to_owned(), false)
+        );
         assert_eq!(
             translated(&[&["Allow Get*,List* one/*"], &["Allow * *"]]).0,
             "Read/one"

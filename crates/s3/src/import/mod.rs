@@ -103,7 +103,7 @@ impl Import {
     /// Fails if the source does not answer, or refuses the key.
     pub fn buckets(&self) -> BoxFuture<'_, minfs_client::Result<Vec<String>>> {
         Box::pin(async {
-            let names = self.source.buckets().await?;
+            let names = Vec::from_iter(self.source.buckets().await?.keys().cloned());
             let mut pages = self.session.client().pages(&self.session.store.root, "")?;
             // The root does not exist before the first bucket.
             while let Some(page) = pages.next().await.or_else(|error| {

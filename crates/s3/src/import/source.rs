@@ -12,6 +12,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
+use tokio::sync::OnceCell;
 
 use super::report::{ImportError, Result};
 use crate::handlers::configuration::from_xml;
@@ -71,6 +72,7 @@ pub(super) struct Source {
     pub(super) remote: Remote,
     is_minio: AtomicBool,
     lacks_tags: AtomicBool,
+    buckets: OnceCell<BTreeMap<String, Option<i64>>>,
 }
 
 impl Source {
@@ -79,6 +81,7 @@ impl Source {
             remote: Remote::open(url, is_insecure)?,
             is_minio: AtomicBool::new(false),
             lacks_tags: AtomicBool::new(false),
+            buckets: OnceCell::new(),
         })
     }
 
@@ -121,7 +124,12 @@ impl Source {
         }
     }
 
-    pub(super) async fn buckets(&self) -> Result<Vec<String>> {
+    /// Returns the names of the buckets, each with the time of its creation in Unix milliseconds.
+    pub(super) async fn buckets(&self) -> Result<&BTreeMap<String, Option<i64>>> {
+        self.buckets.get_or_try_init(|| self.list_buckets()).await
+    }
+
+    async fn list_buckets(&self) -> Result<BTreeMap<String, Option<i64>>> {
         #[derive(Deserialize)]
         #[serde(rename_all = "PascalCase")]
         struct Page {
@@ -134,19 +142,23 @@ impl Source {
             all: Vec<Bucket>,
         }
         #[derive(Deserialize)]
+        #[serde(rename_all = "PascalCase")]
         struct Bucket {
-            #[serde(rename = "Name")]
             name: String,
+            creation_date: Option<String>,
         }
         let first = Address::of_bucket("");
         let mut address = first.clone();
-        let mut names = Vec::new();
+        let mut all = BTreeMap::new();
         loop {
             let page: Page = parse(&self.text(&address).await?)?;
-            names.extend(page.buckets.all.into_iter().map(|bucket| bucket.name));
+            for bucket in page.buckets.all {
+                let created = bucket.creation_date.and_then(|date| milliseconds(&date).ok());
+                all.insert(bucket.name, created.filter(|ms| *ms > 0));
+            }
             match page.continuation_token.filter(|token| !token.is_empty()) {
                 Some(token) => address = first.with("continuation-token", &token),
-                None => return Ok(names),
+                None => return Ok(all),
             }
         }
     }

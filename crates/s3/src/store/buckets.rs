@@ -3,7 +3,7 @@
 use minfs_client::proto::admin::Right;
 use minfs_client::proto::object_keys::{MAX_KEY_BYTES, UPLOADS, expires_versions};
 use minfs_client::proto::v1::{BucketLock, ConfigureBucket, SetRules};
-use minfs_client::{AttributeChange, Error, Kind, Operation, Reason};
+use minfs_client::{AttributeChange, Error, Kind, Node, Operation, Reason};
 use serde::Serialize;
 
 use crate::policy::access::AccessDocument;
@@ -24,12 +24,12 @@ const REMOVED_AT_ONCE: usize = 500;
 /// about 100,000 typical paths.
 const MAX_REMOVED_BYTES: usize = 8 << 20;
 
-/// Returns the names and versions of the first `most` directories below the root that satisfy `is_wanted`.
+/// Returns the first `most` directories below the root that satisfy `is_wanted`.
 pub(crate) async fn buckets(
     session: &Session,
     is_wanted: impl Fn(&str) -> bool,
     most: usize,
-) -> Result<Vec<(String, u64)>> {
+) -> Result<Vec<Node>> {
     let (mut pages, mut found) = (session.client().pages(&session.store.root, "")?, Vec::new());
     while found.len() < most {
         let page = match pages.next().await {
@@ -37,8 +37,7 @@ pub(crate) async fn buckets(
             Ok(None) | Err(Error::NotFound(_)) => break,
             page => page?.into_iter().flatten(),
         };
-        let wanted = page.filter(|node| node.kind() == Kind::Directory && is_wanted(&node.name));
-        found.extend(wanted.map(|node| (node.name, node.version)));
+        found.extend(page.filter(|node| node.kind() == Kind::Directory && is_wanted(&node.name)));
     }
     found.truncate(most);
     Ok(found)

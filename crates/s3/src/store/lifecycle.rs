@@ -123,7 +123,7 @@ pub(crate) async fn run(session: Session) {
 /// Deletes the objects, versions and uploads of all buckets that have expired at `now`, which is in Unix milliseconds.
 async fn apply_rules(session: &Session, now: i64, settled: &mut Settled) -> Result<()> {
     let before = std::mem::take(settled);
-    for (name, _) in buckets::buckets(session, |_| true, usize::MAX).await? {
+    for Node { name, .. } in buckets::buckets(session, |_| true, usize::MAX).await? {
         let applied = match session.client().stat_link(&session.bucket_path(&name)).await {
             Ok(node) if node.kind() == Kind::Directory => {
                 let last = before.get(&node.inode);

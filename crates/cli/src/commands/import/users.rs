@@ -89,10 +89,18 @@ impl<'a> UsersFile<'a> {
                 let path = path_below(root, below);
                 file.text += &format!("      {}: {}\n", json!(path), word(*right));
             }
-            if !user.actions.is_empty() {
+            // A limit that the file omits would stay, although MinIO has lifted it since an earlier import.
+            let mut limits = user.actions.clone();
+            for bucket in holder.iter().flat_map(|holder| holder.s3_actions.keys()) {
+                let is_granted = |below: &String| below.split('/').nth(1).is_none_or(|name| name == bucket);
+                if user.grants.keys().any(is_granted) {
+                    limits.entry(bucket.clone()).or_insert(vec![r#""*""#]);
+                }
+            }
+            if !limits.is_empty() {
                 file.text += "    s3_actions:\n";
             }
-            for (bucket, actions) in &user.actions {
+            for (bucket, actions) in &limits {
                 file.text += &format!("      {}: [{}]\n", json!(bucket), actions.join(", "));
             }
             file.text += "    keys:\n";
@@ -113,7 +121,7 @@ impl<'a> UsersFile<'a> {
             );
         }
         if !writers.is_empty() {
-            file.notes.push(format!("unlike at MinIO, the right `write` neither deletes single versions nor configures a new bucket. That affects {}", writers.join(", ")));
+            file.notes.push(format!("unlike at MinIO, the right `write` does not delete single versions, end legal holds or configure buckets. That affects {}", writers.join(", ")));
         }
         let mut paths = users.iter().flat_map(|user| user.grants.keys());
         if let Some(folder) = paths.find(|path| path.matches('/').count() > 1) {
