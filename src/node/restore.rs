@@ -64,6 +64,10 @@ use crate::space::mebibytes;
 use crate::storage::tables::{AskedEncryption, asked_encryption};
 use crate::storage::{Storage, StorageOptions};
 
+/// The warning of every restore. A backup cannot know which access has ended since it was made.
+pub(crate) const OLD_RIGHTS: &str = "The users, keys, invitations and rights of that time will be valid again. \
+                                     Repeat each later deletion or revocation.";
+
 /// How long another MetaServer may take to answer.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -435,7 +439,7 @@ impl fmt::Display for Restoration {
         writeln!(f, "{place}/{name} of cluster {cluster}")?;
         writeln!(
             f,
-            "It has {files} files, directories and links as they were at {time} (log entry {log_index}).\n{}\n",
+            "It has {files} files, directories and links as they were at {time} (log entry {log_index}).\n{}\n{OLD_RIGHTS}\n",
             self.standing
         )?;
         let keep = self.node.settings.config.history.keep;

@@ -21,7 +21,7 @@ use super::directory::{Directory, RESTORING, SECRET, SECRET_BYTES};
 use super::{Result, say};
 use crate::catalog;
 use crate::config::NodeSettings;
-use crate::node::restore::{PLAIN_DISK, Restoration, check_encryption};
+use crate::node::restore::{OLD_RIGHTS, PLAIN_DISK, Restoration, check_encryption};
 use crate::space::mebibytes;
 
 /// The maximum number of affected files that are listed for each damaged bundle of the backup.
@@ -132,6 +132,7 @@ impl Restore {
         say(&format!(
             "restoring {name}: {files} files, directories and links as they were at {time}. {standing}"
         ));
+        say(OLD_RIGHTS);
         Ok(Some(Restore { place, manifest }))
     }
 
