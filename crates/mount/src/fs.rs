@@ -29,6 +29,7 @@ use crate::past::Links;
 use crate::probe::Probes;
 use crate::processes::{FOR_KUBELET, ID_MAPPING, KubeletLimit};
 use crate::sessions::Sessions;
+use crate::spelling::{Spelling, UTF8_NAMES};
 
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -82,6 +83,7 @@ pub(crate) struct Fs {
     pub(crate) has_own_past: bool,
     /// Whether the mount has the option `ignore_modes`.
     pub(crate) ignores_modes: bool,
+    pub(crate) spelling: Spelling,
     pub(crate) kubelet_limit: Option<KubeletLimit>,
     /// Whether id-mapped bind mounts are allowed. The kernel then does not say who makes a request.
     pub(crate) allows_id_mapping: bool,
@@ -123,11 +125,17 @@ impl Fs {
         let most = options
             .read_leases
             .then_some(if may_queue { Mode::Write } else { Mode::Read });
-        let notices = Arc::<Notices>::default();
+        let spelling = if options.has(UTF8_NAMES) {
+            Spelling::Stored
+        } else {
+            Spelling::Original
+        };
+        let notices = Arc::new(Notices::new(spelling));
         Self {
             transfers,
             path: options.path.clone(),
             ignores_modes: options.has(crate::owners::IGNORE_MODES),
+            spelling,
             has_own_past: options.has(crate::past::OWN_PAST),
             kubelet_limit: options.has(FOR_KUBELET).then(KubeletLimit::default),
             allows_id_mapping: options.has(ID_MAPPING) || options.has(FOR_KUBELET),

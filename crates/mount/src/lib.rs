@@ -31,7 +31,8 @@
 //! - `names`, `metadata`, `listing` and `space` implement operations on names, attributes, listings and `statfs`.
 //! - `xattrs` and `acl` implement extended attributes and ACLs. `exports` resolves NFS file handles.
 //! - `leases` holds the metadata cache, and queues the changes that return to the program before they are committed.
-//! - `long_names` shortens names that exceed the cluster's limit once they are escaped.
+//! - `long_names` shortens names that exceed the cluster's limit once they are escaped. `spelling` decides whether
+//!   programs see the escaped names.
 //! - `past` serves the history through the virtual directory `.past`.
 //! - `file` implements open files. `losses` remembers lost writes until `fsync` reports them.
 //! - `attributes`, `owners` and `errno` convert the cluster's attributes and errors for the kernel.
@@ -64,6 +65,7 @@ mod processes;
 mod requests;
 mod sessions;
 mod space;
+mod spelling;
 mod xattrs;
 
 use std::io;
@@ -128,6 +130,7 @@ pub struct Options {
     ///   With `ignore_modes`, it shows every file with all of the owner's permissions. It takes no write leases.
     /// - `idmap` allows id-mapped bind mounts. It needs `allow_other`.
     /// - `map_root` shows files that root owns as owned by the mounting user.
+    /// - `utf8_names` shows a name that is not UTF-8 in the escaped form that the cluster stores.
     /// - `own_past` keeps `.past` from showing a different directory that once had the same path.
     /// - `for_kubelet` makes `stat` and `statfs` fail with `EHOSTDOWN` if the servers do not answer within 5 s. It
     ///   affects only callers outside containers, and implies `idmap`.

@@ -22,6 +22,7 @@ use crate::offline::BACKGROUND;
 use crate::owners::{IGNORE_MODES, Owners};
 use crate::past::OWN_PAST;
 use crate::processes::{FOR_KUBELET, ID_MAPPING};
+use crate::spelling::UTF8_NAMES;
 use crate::{Error, Options};
 
 const OPPOSITES: [(&str, &str); 4] = [
@@ -60,6 +61,7 @@ pub(crate) fn config(options: &Options) -> Result<Config, Error> {
             | FOR_KUBELET
             | ID_MAPPING
             | IGNORE_MODES
+            | UTF8_NAMES
             | BACKGROUND => {
                 continue;
             }

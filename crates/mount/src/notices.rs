@@ -13,6 +13,7 @@ use tokio::task::spawn_blocking;
 
 use crate::fs::locked;
 use crate::inodes::{ChildName, Inode};
+use crate::spelling::Spelling;
 
 /// `FUSE_NOTIFY_PRUNE` of Linux 6.18, which fuser lacks.
 const PRUNE: u32 = 9;
@@ -23,9 +24,17 @@ pub(crate) struct Notices {
     /// Whether the kernel supports `FUSE_HAS_EXPIRE_ONLY`, which marks a cached name for revalidation without detaching
     /// it.
     pub(crate) expires: AtomicBool,
+    spelling: Spelling,
 }
 
 impl Notices {
+    pub(crate) fn new(spelling: Spelling) -> Self {
+        Self {
+            spelling,
+            ..Self::default()
+        }
+    }
+
     pub(crate) fn connect<F: Filesystem>(&self, session: &Session<F>) -> io::Result<()> {
         let device = session.as_fd().try_clone_to_owned()?.into();
         *locked(&self.kernel) = Some(Arc::new((session.notifier(), device)));
@@ -69,10 +78,11 @@ impl Notices {
 
     /// Makes the kernel look these names up again before their next use.
     pub(crate) async fn expire_names(&self, names: Vec<ChildName>) {
+        let spelling = self.spelling;
         self.send(move |notifier, _| {
-            let each = names
-                .iter()
-                .map(|place| notifier.expire_entry(INodeNo(place.parent), &place.local_name()));
+            let each = names.iter().map(|place| {
+                notifier.expire_entry(INodeNo(place.parent), &spelling.shown(&place.local_name()))
+            });
             // Collect first, so that an error for an already forgotten name does not stop the remaining notifications.
             Vec::from_iter(each).into_iter().collect::<io::Result<()>>()
         })
@@ -81,6 +91,7 @@ impl Notices {
 
     /// Makes the kernel forget those of `inodes` that are not in use.
     pub(crate) async fn drop_inodes(&self, inodes: Vec<(u64, Inode)>) {
+        let spelling = self.spelling;
         self.send(move |notifier, device| {
             if prune(device, inodes.iter().map(|(number, _)| *number)).is_ok() {
                 return Ok(());
@@ -91,7 +102,7 @@ impl Notices {
                 inode.attr.kind != FileType::Directory || *number >= ID_LIMIT
             };
             for (_, Inode { place, .. }) in inodes.iter().filter(may_go) {
-                notifier.inval_entry(INodeNo(place.parent), &place.local_name())?;
+                notifier.inval_entry(INodeNo(place.parent), &spelling.shown(&place.local_name()))?;
             }
             Ok(())
         })

@@ -12,6 +12,7 @@ use crate::attributes::attr_of;
 use crate::fs::Fs;
 use crate::inodes::ChildName;
 use crate::listing::{ReaddirEntry, Window};
+use crate::spelling::Spelling;
 
 /// The size of `fuse_direntplus` without the name. An entry is padded to eight bytes.
 const ENTRY_BYTES: usize = 152;
@@ -19,9 +20,14 @@ const ENTRY_BYTES: usize = 152;
 /// The number of entries for `.` and `..`, which come first. The kernel ignores their attributes.
 const DOTS: u64 = 2;
 
-pub(super) fn answer(window: &Window, offset: u64, mut reply: ReplyDirectory) {
+pub(super) fn answer(window: &Window, offset: u64, spelling: Spelling, mut reply: ReplyDirectory) {
     for (entry, next) in window.entries_from(offset) {
-        if reply.add(INodeNo(entry.number), next, entry.kind, &entry.name) {
+        if reply.add(
+            INodeNo(entry.number),
+            next,
+            entry.kind,
+            spelling.shown(&entry.name),
+        ) {
             break;
         }
     }
@@ -64,7 +70,8 @@ impl Fs {
         for (entry, next) in window.entries_from(offset) {
             // Check for space first: the next step increments the lookup count, so the entry must then reach the
             // kernel.
-            let Some(left) = room.checked_sub((ENTRY_BYTES + entry.name.len()).next_multiple_of(8)) else {
+            let name = self.spelling.shown(&entry.name);
+            let Some(left) = room.checked_sub((ENTRY_BYTES + name.len()).next_multiple_of(8)) else {
                 break;
             };
             let found = (next > DOTS).then(|| self.look_up_cached(directory, entry));
@@ -73,6 +80,7 @@ impl Fs {
             }
             entries.push((
                 entry,
+                name,
                 next,
                 found.flatten(),
                 self.inodes().generation(entry.number),
@@ -80,7 +88,7 @@ impl Fs {
             room = left;
         }
         let mut answering = self.answering(thread);
-        for (entry, next, found, generation) in entries {
+        for (entry, name, next, found, generation) in entries {
             let (attr, (of_name, of_attr)) = match found {
                 Some((place, attr)) => (
                     self.shown(attr),
@@ -88,7 +96,7 @@ impl Fs {
                 ),
                 None => (without_attributes(entry), (Duration::ZERO, Duration::ZERO)),
             };
-            reply.add_with_ttls(attr.ino, next, &entry.name, &of_attr, &of_name, &attr, generation);
+            reply.add_with_ttls(attr.ino, next, &name, &of_attr, &of_name, &attr, generation);
         }
         reply.ok();
     }

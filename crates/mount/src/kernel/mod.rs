@@ -155,7 +155,7 @@ impl Filesystem for Requests {
             self.fs.notices.drop_attributes(attr.ino.0);
             return reply.entry(&Duration::ZERO, &attr, GENERATION);
         }
-        let place = ChildName::new(parent.0, name);
+        let place = self.fs.spelling.place(parent.0, name);
         let entry = self.entry(req, &place);
         let work = |call: Call| async move {
             let found = match &*place.name {
@@ -257,7 +257,7 @@ impl Filesystem for Requests {
             device: rdev.into(),
             ..new_node(mode, owner)
         };
-        let place = ChildName::new(parent.0, name);
+        let place = self.fs.spelling.place(parent.0, name);
         self.make(("mknod", req), place, (node, umask), reply);
     }
 
@@ -272,7 +272,7 @@ impl Filesystem for Requests {
         reply: ReplyEntry,
     ) {
         let node = new_node(mode | FileType::Directory.as_raw_mode(), owner);
-        let place = ChildName::new(parent.0, name);
+        let place = self.fs.spelling.place(parent.0, name);
         self.make(("mkdir", req), place, (node, umask), reply);
     }
 
@@ -289,7 +289,12 @@ impl Filesystem for Requests {
             link_to: escape(to.as_os_str()),
             ..new_node(0o777 | FileType::Symlink.as_raw_mode(), owner)
         };
-        self.make(("symlink", req), ChildName::new(parent.0, name), (node, 0), reply);
+        self.make(
+            ("symlink", req),
+            self.fs.spelling.place(parent.0, name),
+            (node, 0),
+            reply,
+        );
     }
 
     fn create(
@@ -304,7 +309,7 @@ impl Filesystem for Requests {
         owner: Owner,
         reply: ReplyCreate,
     ) {
-        let (place, node) = (ChildName::new(parent.0, name), new_node(mode, owner));
+        let (place, node) = (self.fs.spelling.place(parent.0, name), new_node(mode, owner));
         let created = self.created(req, Some(place.clone()), flags);
         let work = |call: Call| async move { call.fs.create(call.pid, place, node, umask, flags).await };
         self.serve(("create", req), reply, work, created);
@@ -330,11 +335,21 @@ impl Filesystem for Requests {
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.remove(("unlink", req), ChildName::new(parent.0, name), false, reply);
+        self.remove(
+            ("unlink", req),
+            self.fs.spelling.place(parent.0, name),
+            false,
+            reply,
+        );
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.remove(("rmdir", req), ChildName::new(parent.0, name), true, reply);
+        self.remove(
+            ("rmdir", req),
+            self.fs.spelling.place(parent.0, name),
+            true,
+            reply,
+        );
     }
 
     fn rename(
@@ -348,14 +363,14 @@ impl Filesystem for Requests {
         whiteout: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        let from = ChildName::new(parent.0, name);
-        let to = ChildName::new(new_parent.0, new_name);
+        let from = self.fs.spelling.place(parent.0, name);
+        let to = self.fs.spelling.place(new_parent.0, new_name);
         let work = |call: Call| async move { call.fs.rename(call.pid, from, to, flags, whiteout).await };
         self.serve(("rename", req), reply, work, done);
     }
 
     fn link(&self, req: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let place = ChildName::new(parent.0, name);
+        let place = self.fs.spelling.place(parent.0, name);
         let entry = self.entry(req, &place);
         let work = |call: Call| async move { call.fs.link(call.pid, ino.0, place).await };
         self.serve(("link", req), reply, work, entry);
@@ -473,8 +488,9 @@ impl Filesystem for Requests {
 
     fn readdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
         let work = |call: Call| async move { call.fs.list(ino.0, fh.0, offset).await };
+        let spelling = self.fs.spelling;
         self.serve(("readdir", req), reply, work, move |reply, window| {
-            listings::answer(&window, offset, reply)
+            listings::answer(&window, offset, spelling, reply)
         });
     }
 

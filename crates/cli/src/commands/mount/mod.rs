@@ -91,6 +91,7 @@ pub(crate) struct Mount {
     /// idmap allows id-mapped bind mounts. map_root shows root's files as owned by you, and
     /// map_root=UID as owned by that user. own_past makes .past hide earlier directories that had the same path as the
     /// mounted one. for_kubelet makes a stat call from outside a container fail if it gets no answer within 5 s.
+    /// utf8_names shows a name that is not UTF-8 in the escaped form that the cluster stores.
     /// remount,ro and remount,rw switch a running mount to read-only or read-write
     #[arg(short, long, value_name = "OPTIONS")]
     options: Vec<String>,
