@@ -115,7 +115,7 @@ class RoughProxy(http.server.ThreadingHTTPServer):
     def __init__(self, source):
         super().__init__(("127.0.0.1", 0), RoughHandler)
         self.source, self.url = source, f"http://127.0.0.1:{self.server_port}"
-        self.damaged, self.seen = set(), set()
+        self.damaged, self.seen, self.forbidden = set(), set(), set()
         # What happens at the source just before a HEAD request.
         self.before_head = []
         threading.Thread(target=self.serve_forever, daemon=True).start()
@@ -130,7 +130,9 @@ class RoughHandler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         is_listing = "prefix=" in self.path
         wanted = {name: value for name, value in self.headers.items() if name == "range"}
-        if self.path in self.server.seen:
+        if self.path in self.server.forbidden:
+            status, headers, body = 403, {}, b"<Error><Code>AccessDenied</Code></Error>"
+        elif self.path in self.server.seen:
             status, headers, body = send_signed(self.command, self.server.source + self.path + "&max-keys=3" * is_listing, wanted)
         else:
             status, headers, body = 503, {}, b"<Error><Code>SlowDown</Code></Error>"
@@ -207,9 +209,22 @@ class ImportCases:
         other.s3.put_object(Bucket=bucket, Key="k", Body=b"second")
         self.assertIn(self.url, self.imported("--delete", url=other.endpoint, failures=1)["failed"][0]["reason"])
         self.assert_same(bucket)
+        proxy = RoughProxy(self.url)
+        proxy.forbidden.add("/")
+        self.assertEqual(self.imported(bucket, url=proxy.url)["unchanged"], 1)
         self.imported("--overwrite", url=other.endpoint)
         self.assertEqual(self.read(bucket, "k"), b"second")
         self.imported(bucket, failures=1)
+
+    def test_a_bucket_that_is_created_again_is_another_source(self):
+        at = {"Bucket": self.bucket(), "Key": "k"}
+        self.old.put_object(**at, Body=b"first")
+        self.imported(at["Bucket"])
+        self.old.delete_object(**at)
+        self.old.delete_bucket(Bucket=at["Bucket"])
+        self.old.create_bucket(Bucket=at["Bucket"])
+        self.imported(at["Bucket"], "--delete", failures=1)
+        self.assertEqual(self.read(*at.values()), b"first")
 
     def test_an_object_that_is_written_just_after_the_listing_keeps_its_time_and_its_versions(self):
         for versioning in (False, True):

@@ -28,7 +28,7 @@ class FromMinio(imports.ImportCases, unittest.TestCase):
         super().setUpClass()
         cls.old, cls.url = peers.minio()
 
-    def test_no_grant_on_a_folder_includes_an_object_with_its_name(self):
+    def test_no_grant_includes_an_object_with_its_name_or_a_refused_bucket(self):
         bucket = self.bucket()
         self.old.put_object(Bucket=bucket, Key="anna", Body=b"private")
         home = servers.local_tree({"homes": policy(f"Allow ListBucket {bucket}", f"Allow GetObject {bucket}/anna/* {bucket}/bob/*")})
@@ -39,6 +39,11 @@ class FromMinio(imports.ImportCases, unittest.TestCase):
         arguments = imports.command(self.site, self.url, bucket, "--iam", "old-iam-info.zip")
         self.assertIn(f"would include the object {bucket}/anna", subprocess.run(**arguments, cwd=home).stdout)
         self.assertEqual(re.findall(r'"/(.*)": read', (home / "minfs-users.yaml").read_text()), [f"{bucket}/bob"])
+        self.old.delete_object(Bucket=bucket, Key="anna")
+        self.old.delete_bucket(Bucket=bucket)
+        self.old.create_bucket(Bucket=bucket)
+        self.assertIn(f"would open the bucket {bucket}", subprocess.run(**arguments, cwd=home).stdout)
+        self.assertNotIn(": read", (home / "minfs-users.yaml").read_text())
 
     def test_the_old_version_ids_work(self):
         for has_lock in (False, True):

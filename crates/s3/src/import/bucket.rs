@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::key::has_common_version;
 use super::report::{Event, ImportError, Result};
 use super::run::Run;
 use super::source::{Address, Source, parse, tags_in};
@@ -270,7 +271,10 @@ pub(super) fn is_from(bucket: &Node, source: &Source) -> bool {
 }
 
 /// Records where the bucket comes from. Refuses a bucket of the same name from another server, because the import would
-/// replace and delete the objects of the first one. A server with a new URL is recognized by the bucket's creation time.
+/// replace and delete the objects of the first one.
+///
+/// A server can change its URL, and a URL its server, so the bucket's creation time identifies the source. Some servers
+/// hide or change that time. They are recognized by a version that was imported from them.
 async fn record_source(run: &Run) -> Result<()> {
     let bucket = node(run).await?;
     let created = match run.source.buckets().await {
@@ -279,18 +283,21 @@ async fn record_source(run: &Run) -> Result<()> {
         // A key that may read one bucket need not be allowed to list all.
         Err(_) => None,
     };
-    let is_this_cluster = created.is_some() && created == bucket.created.map(|time| time.ms);
     let recorded = |name| bucket.extended.get(name).map(|json| parsed(json));
-    let is_same_time = created.is_some() && recorded(IMPORTED_CREATED) == Some(json!(created));
-    let is_same_url = is_from(&bucket, &run.source);
-    if is_this_cluster || is_same_url && (is_same_time || created.is_none()) {
+    let has_recorded_time = recorded(IMPORTED_CREATED) == created.map(json_of);
+    let is_this_cluster = created.is_some() && created == bucket.created.map(|time| time.ms);
+    if is_this_cluster || has_recorded_time && is_from(&bucket, &run.source) {
         return Ok(());
     }
+    let may_record = created.is_some() && has_recorded_time
+        || bucket.files + bucket.version_files == 0
+        || run.options.overwrite;
     if let Some(url) = recorded(IMPORTED_FROM)
-        && !(is_same_url || is_same_time || run.options.overwrite)
+        && !may_record
+        && !has_common_version(run).await?
     {
         return Err(ImportError::Refused(format!(
-            "it was imported from {url}, and this source seems to be another server: import it below another --root, \
+            "it was imported from a bucket at {url}, and this seems to be another one: import it below another --root, \
              or let it replace the objects and settings of the first with --overwrite"
         )));
     }

@@ -22,6 +22,9 @@ const MAIN: [Action; 4] = [
     Action::DeleteObject,
 ];
 
+/// `CreateBucket` is no [`Action`] of a bucket policy. It needs the same right as `DeleteBucket`.
+const CREATE: (Action, &str, Subject) = (Action::DeleteBucket, "CreateBucket", Subject::Bucket);
+
 /// The policies that apply to one key.
 pub(super) struct Policies<'a> {
     /// The value of `${aws:username}`.
@@ -305,7 +308,13 @@ impl Policies<'_> {
                     && !is_granted(&begin)
                     && !is_granted_for_prefixes
             };
-            let actions = Vec::from_iter(Action::ALL.iter().filter(is_lost).map(|(_, name, _)| *name));
+            let actions = Vec::from_iter(
+                Action::ALL
+                    .iter()
+                    .chain([&CREATE])
+                    .filter(is_lost)
+                    .map(|(_, name, _)| *name),
+            );
             if !actions.is_empty() {
                 lost.push(format!("{} on all of {resource}", actions.join(", ")));
             }
@@ -349,7 +358,8 @@ mod tests {
 
     #[test]
     fn a_right_needs_all_its_main_actions_and_no_denial() {
-        let cases: [(&[&str], &str, bool); 15] = [
+        let cases: [(&[&str], &str, bool); 16] = [
+            (&["Allow * one/*", "Allow CreateBucket *"], "Administer/one", true),
             (
                 &["Allow GetObject,ListBucket one/*", "Allow * one/pub/*"],
                 "Read/one Write/one/pub",

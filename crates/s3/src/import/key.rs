@@ -12,6 +12,7 @@
 //! - Only imported versions are deleted: after they were copied again, or with `--delete` after the source has said that
 //!   it lacks them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -19,9 +20,9 @@ use minfs_client::proto::object_keys::{NULL, stamp_of};
 use minfs_client::proto::v1::{Condition, DeleteObject, ObjectVersion};
 use minfs_client::{Error, Operation, Reason};
 
-use super::listing::{Pair, SourceKeys};
+use super::listing::{Pair, Pairs, SourceKeys};
 use super::memo::{Memo, has_own_tags, record_of};
-use super::report::{Event, ImportError, Result};
+use super::report::{Event, ImportError, Listener, Result};
 use super::run::Run;
 use super::source::SourceVersion;
 use super::version::Version;
@@ -47,6 +48,25 @@ pub(super) fn import(run: Arc<Run>, mut pair: Pair) -> BoxFuture<'static, Result
             }
         }
     })
+}
+
+/// Returns whether the source has any version of which the cluster has a copy.
+pub(super) async fn has_common_version(run: &Run) -> Result<bool> {
+    let silent: Listener = Arc::new(drop);
+    let mut pairs = Pairs::new(
+        &run.source,
+        &run.session,
+        &run.bucket,
+        run.has_versions,
+        BTreeSet::new(),
+    );
+    while let Some(Pair { theirs, ours, .. }) = pairs.next(&silent).await? {
+        let is_copied = |theirs| ours.iter().flatten().any(|ours| is_copy(ours, theirs));
+        if theirs.iter().flatten().any(is_copied) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 async fn attempt(run: &Run, pair: &mut Pair, is_last: bool) -> Result<()> {

@@ -67,6 +67,8 @@ pub struct Import {
     limiter: Files,
     options: Options,
     listener: Listener,
+    /// The buckets that the import has refused to begin, so that they keep what others have stored in them.
+    refused: BTreeSet<String>,
 }
 
 impl Import {
@@ -94,6 +96,7 @@ impl Import {
             limiter: files,
             options,
             listener,
+            refused: BTreeSet::new(),
         })
     }
 
@@ -127,26 +130,42 @@ why: "the source does not list this bucket any more, but MinFS still serves it: 
         })
     }
 
-    /// Removes and reports each of the user's grants on a folder whose name is also the key of an object. MinFS stores that
-    /// object inside the folder, so the grant would include it.
-    pub async fn withhold_namesakes(&self, user: &mut users::User) {
+    /// Removes and reports each of the user's grants that would include more than at the source. Call it after the buckets
+    /// are imported.
+    pub async fn withhold_excess(&self, user: &mut users::User) {
         for path in Vec::from_iter(user.grants.keys().cloned()) {
             let place = key_of(&path).unwrap_or_default();
-            let Some((bucket, key)) = place.split_once('/') else {
+            let Some(why) = self.excess_of(&place).await else {
                 continue;
-            };
-            let why = match self.source.current(bucket, key).await {
-                Ok(None) => continue,
-                Ok(Some(_)) => {
-                    format!("a grant on {place}/ would include the object {place}: rename that object")
-                }
-                Err(error) => format!("a grant on {place}/ could include an object {place}: {error}"),
             };
             user.grants.remove(&path);
             (self.listener)(Event::Failed {
                 what: format!("user {}", user.keys[0].id),
                 why,
             });
+        }
+    }
+
+    /// Describes what a grant on `place` would include by mistake. The empty text stands for all buckets.
+    async fn excess_of(&self, place: &str) -> Option<String> {
+        let (bucket, key) = place.split_once('/').unwrap_or((place, ""));
+        if let Some(name) = self.refused.iter().find(|it| bucket.is_empty() || *it == bucket) {
+            return Some(format!(
+                "a grant on {place}/ would open the bucket {name}, which is not imported"
+            ));
+        }
+        if key.is_empty() {
+            return None;
+        }
+        // MinFS stores an object inside the folder of the same name.
+        match self.source.current(bucket, key).await {
+            Ok(None) => None,
+            Ok(Some(_)) => Some(format!(
+                "a grant on {place}/ would include the object {place}: rename that object"
+            )),
+            Err(error) => Some(format!(
+                "a grant on {place}/ could include an object {place}: {error}"
+            )),
         }
     }
 
@@ -166,7 +185,7 @@ why: "the source does not list this bucket any more, but MinFS still serves it: 
     /// # Errors
     /// Fails only if the source or the cluster cannot be used any more.
     pub fn bucket<'a>(
-        &'a self,
+        &'a mut self,
         name: &'a str,
         further: BTreeSet<String>,
     ) -> BoxFuture<'a, minfs_client::Result<()>> {
@@ -226,7 +245,7 @@ why: "the source does not list this bucket any more, but MinFS still serves it: 
         Ok(())
     }
 
-    async fn copy_bucket(&self, name: &str, further: BTreeSet<String>) -> Result<()> {
+    async fn copy_bucket(&mut self, name: &str, further: BTreeSet<String>) -> Result<()> {
         if !is_bucket_name(name) {
             return Err(ImportError::refused("that is not the name of a bucket"));
         }
@@ -243,7 +262,10 @@ why: "the source does not list this bucket any more, but MinFS still serves it: 
             has_encrypted: false.into(),
             large: Semaphore::new(LARGE_AT_ONCE),
         });
-        bucket::begin(&run, &kind).await?;
+        if let Err(error) = bucket::begin(&run, &kind).await {
+            self.refused.insert(name.to_owned());
+            return Err(error);
+        }
         let mut pairs = Pairs::new(&run.source, &run.session, name, run.has_versions, further);
         let mut running = JoinSet::new();
         loop {

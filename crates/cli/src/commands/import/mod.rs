@@ -93,7 +93,7 @@ impl Import {
         let files = self
             .bandwidth
             .limit(Files::new(client.clone(), TransferOptions::default()));
-        let import = import::Import::new(
+        let mut import = import::Import::new(
             &self.url,
             files,
             root.clone(),
@@ -114,16 +114,6 @@ impl Import {
                 "--keys names the bucket {other:?}, which is not imported"
             )));
         }
-        if let Some(export) = export {
-            let (mut users, problems) =
-                export.translate(&buckets, &import.key_id().await.unwrap_or_default());
-            problems.into_iter().for_each(|(what, why)| tally.fail(what, why));
-            for user in &mut users {
-                import.withhold_namesakes(user).await;
-            }
-            let file = UsersFile::new(&self.users_file, &users, &client.users().await?, &root);
-            file.write(options, &tally)?;
-        }
         let mut exit = None;
         for bucket in &buckets {
             if exit.is_some() {
@@ -135,6 +125,16 @@ impl Import {
                 tally.fail(bucket.clone(), format!("the import has stopped: {error}"));
                 exit = Some(Failure::from(error).exit());
             }
+        }
+        if let Some(export) = export.filter(|_| exit.is_none()) {
+            let (mut users, problems) =
+                export.translate(&buckets, &import.key_id().await.unwrap_or_default());
+            problems.into_iter().for_each(|(what, why)| tally.fail(what, why));
+            for user in &mut users {
+                import.withhold_excess(user).await;
+            }
+            let file = UsersFile::new(&self.users_file, &users, &client.users().await?, &root);
+            file.write(options, &tally)?;
         }
         if import.is_minio() && self.keys.is_none() {
             tally.note("MinIO does not list a key such as a/b if it also has the object a. Name such keys with --keys".to_owned());

@@ -174,6 +174,13 @@ impl<'a> UsersFile<'a> {
     pub(super) fn write(self, options: Options, tally: &Tally) -> Result<(), Failure> {
         let shown = self.path.display();
         self.notes.into_iter().for_each(|note| tally.note(note));
+        let advice = if self.outdated.is_empty() {
+            format!("create them with `minfs apply {shown}`")
+        } else {
+            format!(
+                "`minfs apply --prune {shown}` creates them, and removes all other users, keys and grants"
+            )
+        };
         self.outdated
             .into_iter()
             .for_each(|(what, why)| tally.fail(what, why));
@@ -201,9 +208,7 @@ impl<'a> UsersFile<'a> {
             });
             written.map_err(|error| local_failure(&path, error))?;
         }
-        tally.note(format!(
-            "wrote {users} to {shown}: create them with `minfs apply {shown}`"
-        ));
+        tally.note(format!("wrote {users} to {shown}: {advice}"));
         Ok(())
     }
 }
