@@ -64,7 +64,7 @@ use crate::space::mebibytes;
 use crate::storage::tables::{AskedEncryption, asked_encryption};
 use crate::storage::{Storage, StorageOptions};
 
-/// The warning of every restore. A backup cannot know which access has ended since it was made.
+/// Every restore prints this warning, because a backup does not record the deletions and revocations that follow it.
 pub(crate) const OLD_RIGHTS: &str = "The users, keys, invitations and rights of that time will be valid again. \
                                      Repeat each later deletion or revocation.";
 

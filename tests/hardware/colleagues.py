@@ -63,10 +63,10 @@ def test_three_people_edit_undo_and_lose_a_laptop():
         anna(f"minfs restore {OFFER}")
         assert stored(OFFER) == "anna\n"
 
-        anna(r"mkdir projects/old; cd projects/old; for name in a $(printf 'b\344') c; do echo anna >$name; done; sync .")
+        anna(r"mkdir projects/old; cd projects/old; for name in a $(printf 'b\344') c; do echo anna >$name; done; ln -s b* d; sync .")
         Path("old").mkdir()
         smb("carl", "cd projects/old; lcd old; prompt; mget *")
-        assert {it.name: it.read_text() for it in Path("old").iterdir()} == dict.fromkeys(["a", "b\uefe4", "c"], "anna\n")
+        assert {it.name: it.read_text() for it in Path("old").iterdir()} == dict.fromkeys(["a", "b\uefe4", "c", "d"], "anna\n")
         anna("rm projects/old/b*")
         assert not smb_works("carl", "get projects/old/b\uefe4 gone")
 

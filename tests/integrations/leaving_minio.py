@@ -123,7 +123,8 @@ class Journey(unittest.TestCase):
             self.assertLessEqual(allowed(site.endpoint, user), allowed(url, user), user)
         self.assertEqual(allowed(site.endpoint, "shop-user"), allowed(url, "shop-user"))
         promote = "mc admin policy attach old readwrite --user shop-user\n"
-        peers.shell(promote + guide.replace("http://minio:9000", url), home, **variables)
+        done = peers.shell(promote + guide.replace("http://minio:9000", url), home, **variables)
+        self.assertIn("lifts the s3_actions of shop-user", done.stdout)
         servers.until("the limit has ended", lambda: ("delete_object_tagging", "other") in allowed(site.endpoint, "shop-user"))
         done = peers.shell("mc ready new && mc mb new/more && mc anonymous set download new/more && mc find new/photos --tags k=v")
         self.assertIn("public/a.jpg", done.stdout, done)

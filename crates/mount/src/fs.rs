@@ -83,7 +83,6 @@ pub(crate) struct Fs {
     pub(crate) has_own_past: bool,
     /// Whether the mount has the option `ignore_modes`.
     pub(crate) ignores_modes: bool,
-    pub(crate) spelling: Spelling,
     pub(crate) kubelet_limit: Option<KubeletLimit>,
     /// Whether id-mapped bind mounts are allowed. The kernel then does not say who makes a request.
     pub(crate) allows_id_mapping: bool,
@@ -135,7 +134,6 @@ impl Fs {
             transfers,
             path: options.path.clone(),
             ignores_modes: options.has(crate::owners::IGNORE_MODES),
-            spelling,
             has_own_past: options.has(crate::past::OWN_PAST),
             kubelet_limit: options.has(FOR_KUBELET).then(KubeletLimit::default),
             allows_id_mapping: options.has(ID_MAPPING) || options.has(FOR_KUBELET),

@@ -24,7 +24,8 @@ pub(crate) struct Notices {
     /// Whether the kernel supports `FUSE_HAS_EXPIRE_ONLY`, which marks a cached name for revalidation without detaching
     /// it.
     pub(crate) expires: AtomicBool,
-    spelling: Spelling,
+    /// How the kernel spells names, both in notices and in its requests.
+    pub(crate) spelling: Spelling,
 }
 
 impl Notices {

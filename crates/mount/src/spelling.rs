@@ -3,10 +3,9 @@
 
 use std::borrow::Cow;
 use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 
 use minfs_client::names::{shorten, unescape};
-
-use crate::inodes::ChildName;
 
 /// The option that selects [`Spelling::Stored`].
 pub(crate) const UTF8_NAMES: &str = "utf8_names";
@@ -21,19 +20,23 @@ pub(crate) enum Spelling {
 }
 
 impl Spelling {
-    /// Returns the entry of `parent` that the kernel means by `given`.
-    pub(crate) fn place(self, parent: u64, given: &OsStr) -> ChildName {
-        match self {
-            Self::Original => ChildName::new(parent, given),
-            Self::Stored => ChildName::new(parent, &given.to_str().map_or_else(|| given.into(), unescape)),
+    /// Returns the original bytes of a name or a path that the kernel has sent.
+    pub(crate) fn original(self, given: &OsStr) -> Cow<'_, OsStr> {
+        match (self, given.to_str()) {
+            (Self::Stored, Some(text)) => unescape(text).into(),
+            _ => given.into(),
         }
     }
 
-    /// Returns the name under which the kernel knows `original`.
+    /// Returns the form in which the kernel knows the name or the path `original`.
     pub(crate) fn shown(self, original: &OsStr) -> Cow<'_, OsStr> {
         match self {
             Self::Original => original.into(),
-            Self::Stored => Cow::Owned(shorten(original).0.into()),
+            Self::Stored => {
+                let names = original.as_bytes().split(|byte| *byte == b'/');
+                let stored = Vec::from_iter(names.map(|name| shorten(OsStr::from_bytes(name)).0));
+                Cow::Owned(stored.join("/").into())
+            }
         }
     }
 }

@@ -70,7 +70,7 @@ impl Fs {
         for (entry, next) in window.entries_from(offset) {
             // Check for space first: the next step increments the lookup count, so the entry must then reach the
             // kernel.
-            let name = self.spelling.shown(&entry.name);
+            let name = self.notices.spelling.shown(&entry.name);
             let Some(left) = room.checked_sub((ENTRY_BYTES + name.len()).next_multiple_of(8)) else {
                 break;
             };

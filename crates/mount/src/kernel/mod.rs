@@ -80,6 +80,11 @@ async fn attributes_of(call: Call, ino: INodeNo, fh: Option<FileHandle>) -> Resu
 }
 
 impl Requests {
+    /// Returns the entry of `parent` that the kernel means by `name`.
+    fn place(&self, parent: INodeNo, name: &OsStr) -> ChildName {
+        ChildName::new(parent.0, &self.fs.notices.spelling.original(name))
+    }
+
     fn make(
         &self,
         named: (&'static str, &Request),
@@ -155,7 +160,7 @@ impl Filesystem for Requests {
             self.fs.notices.drop_attributes(attr.ino.0);
             return reply.entry(&Duration::ZERO, &attr, GENERATION);
         }
-        let place = self.fs.spelling.place(parent.0, name);
+        let place = self.place(parent, name);
         let entry = self.entry(req, &place);
         let work = |call: Call| async move {
             let found = match &*place.name {
@@ -237,8 +242,9 @@ impl Filesystem for Requests {
 
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
         let work = |call: Call| async move { call.fs.readlink(ino).await };
-        self.serve(("readlink", req), reply, work, |reply, to| {
-            reply.data(to.as_bytes())
+        let spelling = self.fs.notices.spelling;
+        self.serve(("readlink", req), reply, work, move |reply, to| {
+            reply.data(spelling.shown(&to).as_bytes())
         });
     }
 
@@ -257,7 +263,7 @@ impl Filesystem for Requests {
             device: rdev.into(),
             ..new_node(mode, owner)
         };
-        let place = self.fs.spelling.place(parent.0, name);
+        let place = self.place(parent, name);
         self.make(("mknod", req), place, (node, umask), reply);
     }
 
@@ -272,7 +278,7 @@ impl Filesystem for Requests {
         reply: ReplyEntry,
     ) {
         let node = new_node(mode | FileType::Directory.as_raw_mode(), owner);
-        let place = self.fs.spelling.place(parent.0, name);
+        let place = self.place(parent, name);
         self.make(("mkdir", req), place, (node, umask), reply);
     }
 
@@ -286,15 +292,10 @@ impl Filesystem for Requests {
         reply: ReplyEntry,
     ) {
         let node = Node {
-            link_to: escape(to.as_os_str()),
+            link_to: escape(&self.fs.notices.spelling.original(to.as_os_str())),
             ..new_node(0o777 | FileType::Symlink.as_raw_mode(), owner)
         };
-        self.make(
-            ("symlink", req),
-            self.fs.spelling.place(parent.0, name),
-            (node, 0),
-            reply,
-        );
+        self.make(("symlink", req), self.place(parent, name), (node, 0), reply);
     }
 
     fn create(
@@ -309,7 +310,8 @@ impl Filesystem for Requests {
         owner: Owner,
         reply: ReplyCreate,
     ) {
-        let (place, node) = (self.fs.spelling.place(parent.0, name), new_node(mode, owner));
+        let place = self.place(parent, name);
+        let node = new_node(mode, owner);
         let created = self.created(req, Some(place.clone()), flags);
         let work = |call: Call| async move { call.fs.create(call.pid, place, node, umask, flags).await };
         self.serve(("create", req), reply, work, created);
@@ -335,21 +337,11 @@ impl Filesystem for Requests {
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.remove(
-            ("unlink", req),
-            self.fs.spelling.place(parent.0, name),
-            false,
-            reply,
-        );
+        self.remove(("unlink", req), self.place(parent, name), false, reply);
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.remove(
-            ("rmdir", req),
-            self.fs.spelling.place(parent.0, name),
-            true,
-            reply,
-        );
+        self.remove(("rmdir", req), self.place(parent, name), true, reply);
     }
 
     fn rename(
@@ -363,14 +355,14 @@ impl Filesystem for Requests {
         whiteout: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        let from = self.fs.spelling.place(parent.0, name);
-        let to = self.fs.spelling.place(new_parent.0, new_name);
+        let from = self.place(parent, name);
+        let to = self.place(new_parent, new_name);
         let work = |call: Call| async move { call.fs.rename(call.pid, from, to, flags, whiteout).await };
         self.serve(("rename", req), reply, work, done);
     }
 
     fn link(&self, req: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let place = self.fs.spelling.place(parent.0, name);
+        let place = self.place(parent, name);
         let entry = self.entry(req, &place);
         let work = |call: Call| async move { call.fs.link(call.pid, ino.0, place).await };
         self.serve(("link", req), reply, work, entry);
@@ -488,7 +480,7 @@ impl Filesystem for Requests {
 
     fn readdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
         let work = |call: Call| async move { call.fs.list(ino.0, fh.0, offset).await };
-        let spelling = self.fs.spelling;
+        let spelling = self.fs.notices.spelling;
         self.serve(("readdir", req), reply, work, move |reply, window| {
             listings::answer(&window, offset, spelling, reply)
         });

@@ -273,28 +273,23 @@ pub(super) fn is_from(bucket: &Node, source: &Source) -> bool {
 /// Records where the bucket comes from. Refuses a bucket of the same name from another server, because the import would
 /// replace and delete the objects of the first one.
 ///
-/// A server can change its URL, and a URL its server, so the bucket's creation time identifies the source. Some servers
-/// hide or change that time. They are recognized by a version that was imported from them.
+/// The URL alone does not identify the source: a server can move, and another server can take over its URL. So the
+/// import compares the time at which the source's bucket was created. If a server hides or changes that time, the
+/// import looks for a version that it has already copied from there.
 async fn record_source(run: &Run) -> Result<()> {
     let bucket = node(run).await?;
-    let created = match run.source.buckets().await {
-        Ok(all) => all.get(&run.bucket).copied().flatten(),
-        Err(error) if error.is_unanswered() => return Err(error),
-        // A key that may read one bucket need not be allowed to list all.
-        Err(_) => None,
-    };
+    let created = run.source.creation_time(&run.bucket).await?;
     let recorded = |name| bucket.extended.get(name).map(|json| parsed(json));
     let has_recorded_time = recorded(IMPORTED_CREATED) == created.map(json_of);
+    let is_recorded = has_recorded_time && is_from(&bucket, &run.source);
     let is_this_cluster = created.is_some() && created == bucket.created.map(|time| time.ms);
-    if is_this_cluster || has_recorded_time && is_from(&bucket, &run.source) {
+    if is_recorded || is_this_cluster {
         return Ok(());
     }
-    let may_record = created.is_some() && has_recorded_time
-        || bucket.files + bucket.version_files == 0
-        || run.options.overwrite;
+    let has_moved = created.is_some() && has_recorded_time;
+    let is_empty = bucket.files + bucket.version_files == 0;
     if let Some(url) = recorded(IMPORTED_FROM)
-        && !may_record
-        && !has_common_version(run).await?
+        && !(has_moved || is_empty || run.options.overwrite || has_common_version(run).await?)
     {
         return Err(ImportError::Refused(format!(
             "it was imported from a bucket at {url}, and this seems to be another one: import it below another --root, \

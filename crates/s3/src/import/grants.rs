@@ -22,7 +22,8 @@ const MAIN: [Action; 4] = [
     Action::DeleteObject,
 ];
 
-/// `CreateBucket` is no [`Action`] of a bucket policy. It needs the same right as `DeleteBucket`.
+/// Lets the report name a lost `CreateBucket`. [`Action`] has no variant for it, so `DeleteBucket`, which needs the same
+/// right, stands in.
 const CREATE: (Action, &str, Subject) = (Action::DeleteBucket, "CreateBucket", Subject::Bucket);
 
 /// The policies that apply to one key.

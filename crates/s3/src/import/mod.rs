@@ -67,7 +67,7 @@ pub struct Import {
     limiter: Files,
     options: Options,
     listener: Listener,
-    /// The buckets that the import has refused to begin, so that they keep what others have stored in them.
+    /// The buckets that the import has refused. They can hold other people's objects, so imported users get no grants on them.
     refused: BTreeSet<String>,
 }
 

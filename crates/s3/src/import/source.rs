@@ -129,6 +129,18 @@ impl Source {
         self.buckets.get_or_try_init(|| self.list_buckets()).await
     }
 
+    /// Returns when `bucket` was created, or `None` if the source does not say.
+    pub(super) async fn creation_time(&self, bucket: &str) -> Result<Option<i64>> {
+        let listed = self.buckets.get_or_try_init(|| async {
+            match self.list_buckets().await {
+                // A key that may read some buckets need not be allowed to list all.
+                Err(error) if !error.is_unanswered() => Ok(BTreeMap::new()),
+                listed => listed,
+            }
+        });
+        Ok(listed.await?.get(bucket).copied().flatten())
+    }
+
     async fn list_buckets(&self) -> Result<BTreeMap<String, Option<i64>>> {
         #[derive(Deserialize)]
         #[serde(rename_all = "PascalCase")]

@@ -93,8 +93,11 @@ impl<'a> UsersFile<'a> {
             let mut limits = user.actions.clone();
             for bucket in holder.iter().flat_map(|holder| holder.s3_actions.keys()) {
                 let is_granted = |below: &String| below.split('/').nth(1).is_none_or(|name| name == bucket);
-                if user.grants.keys().any(is_granted) {
-                    limits.entry(bucket.clone()).or_insert(vec![r#""*""#]);
+                if user.grants.keys().any(is_granted) && !limits.contains_key(bucket) {
+                    limits.insert(bucket.clone(), vec![r#""*""#]);
+                    file.notes.push(format!(
+                        "the users file lifts the s3_actions of {name} on {bucket}, because MinIO has no such limit"
+                    ));
                 }
             }
             if !limits.is_empty() {
