@@ -43,7 +43,7 @@ use tonic::transport::Channel;
 use bytes::Unflushed;
 use machine::{Failure, Preload};
 use support::cluster::{Cluster, EVENTUALLY, Setup, turn};
-use support::wait::until;
+use support::wait::{eventually, until};
 
 /// The directory of the clients' files.
 const DIRECTORY: &str = "/files";
@@ -246,8 +246,8 @@ impl Trial {
         let clients: Vec<_> = (0..CLIENTS).map(|_| self.write(&stop)).collect();
         let moment = if clean {
             let goal = self.acknowledged.load(Ordering::Relaxed) + 100;
-            until("100 more changes", EVENTUALLY, async || {
-                (self.acknowledged.load(Ordering::Relaxed) >= goal).then_some(())
+            eventually("100 more changes", async || {
+                self.acknowledged.load(Ordering::Relaxed) >= goal
             })
             .await;
             self.cluster.terminate(victim).await;
@@ -390,10 +390,7 @@ impl Trial {
                 let (path, answer) = if delete {
                     let path = ours.swap_remove(random.random_range(0..ours.len()));
                     files.lock().unwrap().insert(path.clone(), Known::Unclear);
-                    let request = DeleteNodeRequest {
-                        path: path.clone(),
-                        recursive: false,
-                    };
+                    let request = support::requests::delete(&path, false);
                     (path, bounded(node.delete_node(request)).await)
                 } else {
                     let path = format!("{DIRECTORY}/{:07}", next.fetch_add(1, Ordering::Relaxed));

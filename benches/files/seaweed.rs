@@ -75,7 +75,7 @@ impl Seaweed {
             .args(arguments)
             .current_dir(self.dir.path())
             .spawn_logged(&dir.with_extension("log"));
-        self.processes.push(Running(process));
+        self.processes.push(process);
         number
     }
 

@@ -8,10 +8,7 @@
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
-use minfs_proto::dfs::{
-    CreateNodeRequest, DeleteNodeRequest, FileType, FinalizeWriteRequest, GetBlockLocationsRequest,
-    GetNodeInfoRequest, ListDirectoryRequest,
-};
+use minfs_proto::dfs::{CreateNodeRequest, FileType, GetNodeInfoRequest, ListDirectoryRequest};
 use minfs_proto::v1;
 use minfs_proto::v1::file_system_client::FileSystemClient;
 use tonic::transport::Channel;
@@ -20,6 +17,7 @@ use crate::cpu::Processes;
 use crate::operation::Role;
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::data_servers::Fleet;
+use crate::support::requests;
 use crate::system::{Connection, System};
 use crate::workload::{File, MD5, SIZE};
 
@@ -168,11 +166,7 @@ impl MinfsConnection {
     }
 
     pub async fn allocate(&mut self, file: &mut File) -> Result<(), String> {
-        let request = GetBlockLocationsRequest {
-            path: file.path.clone(),
-            size: SIZE,
-            staged: false,
-        };
+        let request = requests::locations(&file.path, SIZE);
         let answer = self.client.get_block_locations(request).await;
         let right = answer.map(|answer| {
             let answer = answer.into_inner();
@@ -184,13 +178,7 @@ impl MinfsConnection {
     }
 
     pub async fn finalize(&mut self, file: &File) -> Result<(), String> {
-        let request = FinalizeWriteRequest {
-            path: file.path.clone(),
-            inode: file.inode,
-            size: SIZE,
-            md5: MD5.to_owned(),
-            staged_block: 0,
-        };
+        let request = requests::finalize(&file.path, file.inode, SIZE, MD5);
         let answer = self.client.finalize_write(request).await;
         succeeded(
             answer.map(|answer| answer.into_inner().success),
@@ -200,10 +188,7 @@ impl MinfsConnection {
     }
 
     pub async fn delete(&mut self, file: &File) -> Result<(), String> {
-        let request = DeleteNodeRequest {
-            path: file.path.clone(),
-            recursive: false,
-        };
+        let request = requests::delete(&file.path, false);
         let answer = self.client.delete_node(request).await;
         succeeded(
             answer.map(|answer| answer.into_inner().success),

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use minfs_proto::admin::GetUpkeepResponse;
-use minfs_proto::dfs::{BlockLocations, FinalizeWriteRequest, GetBlockLocationsRequest};
+use minfs_proto::dfs::{BlockLocations, FinalizeWriteRequest};
 use prost::Message;
 use tokio::time::sleep;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -46,13 +46,7 @@ fn main() {
     // `cargo test --all-targets` also runs this program, but must not start a measurement.
     if std::env::args().any(|argument| argument == "--bench") {
         support::process::require_optimized();
-        let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        runtime
-            .worker_threads(2)
-            .enable_all()
-            .build()
-            .unwrap()
-            .block_on(measure());
+        measure();
     }
 }
 
@@ -81,11 +75,7 @@ impl Site {
     async fn write(&mut self, blocks: u64) {
         self.files += 1;
         let (path, size) = (format!("/{}", self.files), (blocks * BLOCK) as i64);
-        let request = tonic::Request::new(GetBlockLocationsRequest {
-            path: path.clone(),
-            size,
-            staged: false,
-        });
+        let request = tonic::Request::new(support::requests::locations(&path, size));
         let mut grpc =
             tonic::client::Grpc::new(self.cluster.channel(self.leader)).max_decoding_message_size(64 << 20);
         grpc.ready().await.unwrap();
@@ -171,6 +161,7 @@ impl Site {
     }
 }
 
+#[tokio::main(worker_threads = 2)]
 async fn measure() {
     let (servers, per_host) = (
         setting("MINFS_BENCH_SERVERS", 6),

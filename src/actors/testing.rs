@@ -6,17 +6,13 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use actix::{Actor, ActorContext, Addr, Context, Handler, Message, Recipient, ResponseFuture};
-use minfs_proto::ids::InodeId;
-use minfs_proto::ids::ServerId;
+use minfs_proto::ids::{BlockId, InodeId, ServerId};
 use minfs_state::domain::blocks::placement::Replicas;
-use minfs_state::domain::command::{
-    AllocationPlan, Applied, AttributeChange, ClientOp, Condition, Op, UpkeepOp,
-};
-use minfs_state::domain::state::{ALL_OWN, Checksums, DataServer, Stamp};
-use minfs_state::domain::state::{ServerMode, ServerStatus};
+use minfs_state::domain::command::{AllocationPlan, Applied, Op, UpkeepOp};
+use minfs_state::domain::state::{ALL_OWN, Checksums, DataServer, ServerMode, ServerStatus, Stamp};
 use minfs_state::space::SpaceStatus;
 use minfs_state::storage::testing::{
-    allocation, command_at, log_record, register_server, remove, storage_options,
+    allocation, command_at, finalize_with, log_record, register_server, remove, storage_options,
 };
 pub use minfs_state::storage::testing::{mkdir, move_replica, target, touch as create};
 use minfs_state::storage::{StateReader, Storage};
@@ -26,7 +22,7 @@ use tokio::sync::{mpsc, watch};
 use super::data_servers::DataServersSettings;
 use super::data_servers::allocation::{AllocationPlanner, Contacts};
 use super::raft_node::messages::{LeadershipChanged, Role};
-use crate::data_servers::messages::{DataServerReport, HeartbeatReceived};
+use crate::data_servers::messages::{DataServerReport, HeartbeatReceived, Removal};
 use crate::raft_node::messages::{MemberStatus, NodeStatus, RaftStatus};
 
 type Answer<M> = Box<dyn FnMut(&M) -> ResponseFuture<<M as Message>::Result>>;
@@ -230,16 +226,7 @@ pub fn allocate(path: &str, size: u64, plan: Option<AllocationPlan>) -> Op {
 
 /// Ends a write of an old client.
 pub fn finalize(path: &str, inode: InodeId, size: u64) -> Op {
-    Op::Client(ClientOp::Finalize {
-        target: target(path),
-        inode,
-        size,
-        checksums: Checksums::default(),
-        staged: None,
-        attributes: AttributeChange::default(),
-        condition: Condition::Any,
-        block_checksums: Vec::new(),
-    })
+    finalize_with(path, inode, size, Checksums::default())
 }
 
 /// DataServer `ds-N` at `host-N:800N`, with blocks of this cluster only.
@@ -260,6 +247,14 @@ pub fn planner(state: &TestState, at_least: u32) -> AllocationPlanner {
     };
     let contacts = watch::Sender::new(Contacts::default());
     AllocationPlanner::new(settings, state.reader(), contacts.subscribe())
+}
+
+/// The removal of a block from the DataServer with this number.
+pub fn removal(server: u32, block: u64) -> Removal {
+    Removal {
+        server: ServerId(server),
+        block: BlockId(block),
+    }
 }
 
 /// The message that this node has this role in `term`.

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
 use minfs_proto::raft as pb;
 use minfs_proto::v1;
+use minfs_state::storage::testing::command_at;
 
 use super::*;
 use crate::domain::command::{AttributeChange, ClientOp, Command, Condition, Group, Op, Orphan, UpkeepOp};
@@ -146,13 +147,8 @@ fn commands() -> Vec<Vec<u8>> {
         }),
     ];
     let more = more.map(|op| Command {
-        max_file_size: None,
-        tenure: None,
-        time_ms: i64::MAX,
         request_id: Some(RequestId::new(b"request").unwrap()),
-        digest: 0,
-        caller: Default::default(),
-        op,
+        ..command_at(i64::MAX, op)
     });
     let group = [true, false].map(|atomic| Command {
         op: Op::Group(Group {

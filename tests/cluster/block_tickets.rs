@@ -24,7 +24,7 @@ use super::security::code;
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, connect_with, shared_turn};
 use crate::support::requests;
-use crate::support::wait::until;
+use crate::support::wait::{eventually, until};
 
 /// Not a power of two, so that the last block of an allocation is short.
 const BLOCK: usize = 300_000;
@@ -66,9 +66,9 @@ impl Site {
     /// Waits until so many DataServers can verify tickets.
     async fn wait_for_keys(&self, count: usize) {
         for n in 0..count {
-            until("it has keys", EVENTUALLY, async || {
+            eventually("it has keys", async || {
                 let answer = testing::read(&self.peer(&self.data.addr(n)), 1).await;
-                (code(answer) == Code::Unauthenticated).then_some(())
+                code(answer) == Code::Unauthenticated
             })
             .await;
         }
@@ -119,8 +119,8 @@ impl Site {
     }
 
     async fn holds_nothing(&self) {
-        until("nothing is stored", EVENTUALLY, async || {
-            (self.unfinished() == 0 && self.data.replicas().is_empty()).then_some(())
+        eventually("nothing is stored", async || {
+            self.unfinished() == 0 && self.data.replicas().is_empty()
         })
         .await;
     }
@@ -239,10 +239,7 @@ async fn blocks_of_an_ended_write_are_deleted_at_once(site: &Site) {
     );
     assert!(site.anna.renew_ticket(&blocks[1]).await.is_err());
     // The next pass of garbage collection is an hour away.
-    until("the blocks are deleted", EVENTUALLY, async || {
-        (site.data.replicas() == before).then_some(())
-    })
-    .await;
+    eventually("the blocks are deleted", async || site.data.replicas() == before).await;
 }
 
 async fn a_ticket_stores_its_block_once(site: &Site) {
@@ -294,8 +291,8 @@ async fn bytes_beyond_the_size_of_a_file_are_removed(site: &Site) {
     }
     for (n, (block, size)) in files.into_iter().flat_map(|file| [(0, file), (1, file)]) {
         let old_port = testing::peer(&address_for_old_clients(&site.data.addr(n)));
-        until("the block has the bytes of its file", EVENTUALLY, async || {
-            (testing::read(&old_port, block).await.unwrap() == data[..size]).then_some(())
+        eventually("the block has the bytes of its file", async || {
+            testing::read(&old_port, block).await.unwrap() == data[..size]
         })
         .await;
     }
@@ -314,10 +311,7 @@ async fn stalled_writes_leave_room_for_others(site: &Site) {
     // Half of the places on each DataServer, whether the block comes from anna or from the other DataServer.
     for (n, block) in blocks[..12].iter().enumerate() {
         stalled.push(stall(n % 2, block));
-        until("it is being written", EVENTUALLY, async || {
-            (site.unfinished() == 2 * (n + 1)).then_some(())
-        })
-        .await;
+        eventually("it is being written", async || site.unfinished() == 2 * (n + 1)).await;
     }
     for n in 0..2 {
         assert_eq!(stall(n, &blocks[12 + n]).await.unwrap(), Code::ResourceExhausted);
@@ -333,10 +327,7 @@ async fn stalled_writes_leave_room_for_others(site: &Site) {
         0
     );
     stalled.iter().for_each(|write| write.abort());
-    until("no partial block is left", EVENTUALLY, async || {
-        (site.unfinished() == 0).then_some(())
-    })
-    .await;
+    eventually("no partial block is left", async || site.unfinished() == 0).await;
 }
 
 async fn strangers_get_no_connection(site: &Site) {

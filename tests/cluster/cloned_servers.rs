@@ -11,7 +11,7 @@ use minfs_proto::metadata::SERVED;
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, copy_directory, shared_turn};
 use crate::support::minfs::{done, got, put};
-use crate::support::wait::until;
+use crate::support::wait::{eventually, until};
 
 /// Starts a node, which must end with `why` in its last error.
 async fn refused(cluster: &mut Cluster, n: usize, config: &str, why: &str) {
@@ -135,10 +135,7 @@ async fn a_copy_of_a_data_server_stops_also_while_its_original_restarts() {
     let client = cluster.any_client().await;
     let mut data = DataServers::new(cluster.servers(), 3);
     let logged = async |data: &DataServers, n, text: &str, times| {
-        until(text, EVENTUALLY, async || {
-            (data.log(n).matches(text).count() >= times).then_some(())
-        })
-        .await;
+        eventually(text, async || data.log(n).matches(text).count() >= times).await;
     };
     data.start(0);
     data.alive(&client, 1).await;
@@ -208,10 +205,8 @@ async fn a_data_server_clone_that_finds_itself_at_the_address_of_its_original_st
 
 async fn until_named_as_copy(cluster: &Cluster, addr: &str) {
     let line = format!("the one at {addr} is refused; remove that one, but keep its disk");
-    until(&line, EVENTUALLY, async || {
-        done(&cluster.servers(), &["cluster"])
-            .contains(&line)
-            .then_some(())
+    eventually(&line, async || {
+        done(&cluster.servers(), &["cluster"]).contains(&line)
     })
     .await;
 }
@@ -349,10 +344,7 @@ async fn data_servers_follow_an_old_directory_of_the_only_meta_server_after_a_re
 }
 
 async fn until_logged(data: &DataServers, n: usize, text: &str) {
-    until(text, EVENTUALLY, async || {
-        data.log(n).contains(text).then_some(())
-    })
-    .await;
+    eventually(text, async || data.log(n).contains(text)).await;
 }
 
 #[tokio::test]

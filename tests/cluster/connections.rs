@@ -17,7 +17,7 @@ use crate::support::http::{get, metric};
 use crate::support::minfs::done;
 use crate::support::process::program;
 use crate::support::s3_gateway::{Gateway, KEY};
-use crate::support::wait::until;
+use crate::support::wait::{eventually, until};
 
 /// One port of a server.
 struct Port {
@@ -95,7 +95,7 @@ impl Port {
         let usual = set(limit);
         let _flood = self.flood(20).await;
         let what = format!("{} {} serves", self.name, self.addr);
-        until(&what, EVENTUALLY, async || self.serves().await.then_some(())).await;
+        eventually(&what, async || self.serves().await).await;
         set(usual.current);
     }
 }

@@ -15,7 +15,7 @@ use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::etcd::Etcd;
 use crate::support::minfs::{done, ended, got, minfs, put};
 use crate::support::requests;
-use crate::support::wait::until;
+use crate::support::wait::{eventually, until};
 
 fn patient() -> Setup {
     Setup {
@@ -52,10 +52,7 @@ impl Stream<'_> {
     /// Waits until four allocations in a row name exactly these DataServers. Then checks 60 more allocations.
     async fn settles_on(&mut self, what: &str, expected: &BTreeSet<String>) {
         let begun = Instant::now();
-        until(what, EVENTUALLY, async || {
-            (self.named(4).await == *expected).then_some(())
-        })
-        .await;
+        eventually(what, async || self.named(4).await == *expected).await;
         println!("{what}: after {:?}", begun.elapsed());
         assert_eq!(self.named(60).await, *expected, "{what}");
     }
@@ -190,13 +187,13 @@ async fn each_data_directory_has_its_own_id_and_a_copy_is_refused() {
     data.start_with(3, &["--heartbeat-interval", "1s"]);
     let (there, copy) = (data.addr(0), data.addr(3));
     let conflict = format!("at {there} and at {copy}");
-    until("the copy logs the conflict", EVENTUALLY, async || {
-        data.log(3).contains(&conflict).then_some(())
+    eventually("the copy logs the conflict", async || {
+        data.log(3).contains(&conflict)
     })
     .await;
-    until("the leader shows the conflict", EVENTUALLY, async || {
+    eventually("the leader shows the conflict", async || {
         let shown = done(&servers, &["cluster"]);
-        (shown.contains("CONFLICT") && shown.contains(&conflict)).then_some(())
+        shown.contains("CONFLICT") && shown.contains(&conflict)
     })
     .await;
     assert!(cluster.log(leader).contains(&conflict));
@@ -243,10 +240,7 @@ async fn blocks_of_another_cluster_are_never_deleted_and_never_used() {
             .map(|(block, path)| (block, fs::read(path).unwrap()))
             .collect()
     };
-    until("three replicas of five blocks", EVENTUALLY, async || {
-        (held(&data).len() == 15).then_some(())
-    })
-    .await;
+    eventually("three replicas of five blocks", async || held(&data).len() == 15).await;
     let before = held(&data);
     for n in 0..3 {
         data.terminate(n).await;
@@ -259,12 +253,11 @@ async fn blocks_of_another_cluster_are_never_deleted_and_never_used() {
     let client = new.any_client().await;
     data.report_to(servers.clone());
     data.start(0);
-    until(
+    eventually(
         "the DataServer logs that it belongs to another cluster",
-        EVENTUALLY,
         async || {
             let log = data.log(0);
-            log.contains("these MetaServers to cluster").then_some(())
+            log.contains("these MetaServers to cluster")
         },
     )
     .await;
@@ -293,8 +286,8 @@ async fn blocks_of_another_cluster_are_never_deleted_and_never_used() {
     let block = client.locate("/9").await.unwrap().blocks[0].id;
     assert!(block > 5, "block {block} has the number of an old block");
     done(&servers, &["rm", "/9"]);
-    until("its replicas are deleted", EVENTUALLY, async || {
-        (0..3).all(|n| !data.blocks(n).contains_key(&block)).then_some(())
+    eventually("its replicas are deleted", async || {
+        (0..3).all(|n| !data.blocks(n).contains_key(&block))
     })
     .await;
     assert!(held(&data) == before, "the old blocks were changed");

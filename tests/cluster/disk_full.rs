@@ -21,7 +21,7 @@ use crate::support::minfs::extended;
 use crate::support::process::Running;
 use crate::support::requests;
 use crate::support::small_disk::SmallDisk;
-use crate::support::wait::until;
+use crate::support::wait::{eventually, until};
 
 /// The free space that the tests leave on a disk, in MiB: `LOW` is less than the nodes require, and `FULL` is less
 /// than half of that.
@@ -177,11 +177,11 @@ async fn when_all_disks_are_full_writes_are_refused_until_there_is_space_and_rea
     let leader = cluster.leader().await;
     for n in cluster.all() {
         // A change of leader may still be in progress. Then the first errors can have another reason.
-        until("a write is refused for want of space", EVENTUALLY, async || {
+        eventually("a write is refused for want of space", async || {
             let asked = Instant::now();
             let refused = create(&cluster, n, "/refused").await.unwrap_err();
             let says = refused.code() == Code::ResourceExhausted && refused.message().contains("MiB free in");
-            (says && asked.elapsed() < AT_ONCE).then_some(())
+            says && asked.elapsed() < AT_ONCE
         })
         .await;
         // A busy follower may be behind at first.
@@ -189,9 +189,9 @@ async fn when_all_disks_are_full_writes_are_refused_until_there_is_space_and_rea
             stat(&cluster, n, "/before").await.ok()
         })
         .await;
-        until("no refused file exists", EVENTUALLY, async || {
+        eventually("no refused file exists", async || {
             let refused = stat(&cluster, n, "/refused").await.unwrap_err();
-            (refused.code() == Code::NotFound).then_some(())
+            refused.code() == Code::NotFound
         })
         .await;
     }

@@ -13,7 +13,7 @@ use crate::support::blocks::{DataServers, checked, content, impatient};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::minfs::{done, got, put, refused, succeeds};
 use crate::support::process::run_ok;
-use crate::support::wait::until;
+use crate::support::wait::{eventually, until};
 
 /// With balancing.
 fn balancing() -> Setup {
@@ -178,9 +178,9 @@ async fn nothing_is_copied_because_of_a_maintenance() {
         holders.into_iter().filter(|n| ![1, 2].contains(n)).count()
     };
     let all: BTreeSet<u64> = data.replicas().into_keys().collect();
-    until("the blocks of the lost one are copied", EVENTUALLY, async || {
+    eventually("the blocks of the lost one are copied", async || {
         let complete = |block: &u64| live(&data, block) >= 3 - usize::from(away.contains(block));
-        all.iter().all(complete).then_some(())
+        all.iter().all(complete)
     })
     .await;
     assert!(

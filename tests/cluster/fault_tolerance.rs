@@ -7,7 +7,7 @@ use crate::support::blocks::{DataServers, content, impatient};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::http::metric;
 use crate::support::minfs::{done, ended, got, minfs, put};
-use crate::support::wait::{until, until_newest_format};
+use crate::support::wait::{eventually, until, until_newest_format};
 
 const HOSTS: [&str; 3] = ["127.0.0.41", "127.0.0.42", "127.0.0.43"];
 
@@ -244,10 +244,7 @@ async fn a_factor_is_not_lowered_while_a_replica_is_bad_unnoticed() {
         let info = client.replication_info(path).await.unwrap();
         assert_eq!(info.files[0].expected_replicas, 2);
 
-        until("the leader knows", EVENTUALLY, async || {
-            lower().status.success().then_some(())
-        })
-        .await;
+        eventually("the leader knows", async || lower().status.success()).await;
         assert_eq!(got(&servers, path), stored);
         done(&servers, &["rm", path]);
     }

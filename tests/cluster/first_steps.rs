@@ -11,7 +11,7 @@ use crate::support::cluster::{EVENTUALLY, Port};
 use crate::support::minfs::minfs;
 use crate::support::process::{Running, program};
 use crate::support::s3::modules;
-use crate::support::wait::until;
+use crate::support::wait::{eventually, until};
 
 fn printed(output: &Output) -> String {
     assert!(output.status.success(), "{output:?}");
@@ -225,8 +225,8 @@ async fn the_directories_of_init_cluster_make_a_secured_cluster() {
         "profile set default --profile minfs-cluster/admin/profile.yaml",
     ));
     fs::write(dir.path().join("f"), "x".repeat(100_000)).unwrap();
-    until("the cluster takes a file", EVENTUALLY, async || {
-        run("put -p f /b/f").status.success().then_some(())
+    eventually("the cluster takes a file", async || {
+        run("put -p f /b/f").status.success()
     })
     .await;
     let key = until("a key", EVENTUALLY, async || {

@@ -21,11 +21,9 @@ use tonic::Code;
 use tonic::codegen::http::Request;
 
 use crate::standalone_accounts::open_to_others;
-use crate::support::blocks::delete_request;
-use crate::support::blocks::read_request;
-use crate::support::blocks::{DataServers, content};
+use crate::support::blocks::{DataServers, content, delete_request, read_request};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
-use crate::support::wait::until;
+use crate::support::wait::{eventually, until};
 
 /// One server of each kind, and their records.
 struct Site {
@@ -366,8 +364,8 @@ async fn a_replayed_ticket_does_not_change_a_file() {
         files.store(&block, 1, Bytes::from(bytes.clone())).await.unwrap();
         assert!(site.has(path, &bytes).await);
     }
-    until("the record has them", EVENTUALLY, async || {
-        (site.records[1].new_refusals().len() >= 8).then_some(())
+    eventually("the record has them", async || {
+        site.records[1].new_refusals().len() >= 8
     })
     .await;
 }

@@ -10,11 +10,11 @@ use minfs_proto::admin::Role;
 use minfs_proto::dfs::{FileType, GetLeaderRequest, GetNodeInfoRequest};
 use tonic::{Code, Status};
 
-use crate::support::cluster::{Cluster, EVENTUALLY, FAILOVER, Setup, turn};
+use crate::support::cluster::{Cluster, FAILOVER, Setup, turn};
 use crate::support::load::{Load, list};
 use crate::support::network::Network;
 use crate::support::requests;
-use crate::support::wait::until;
+use crate::support::wait::eventually;
 
 /// The server's time limit of 5 s, and some extra time for a busy machine.
 const BOUND: Duration = Duration::from_millis(5500);
@@ -87,14 +87,14 @@ async fn a_leader_without_followers_acknowledges_nothing() {
     tokio::join!(late, on);
     early.await.unwrap();
     // The node knows that it does not lead any more.
-    until("the isolated node names no leader", EVENTUALLY, async || {
+    eventually("the isolated node names no leader", async || {
         let answer = cluster
             .raw(leader)
             .get_leader(GetLeaderRequest {})
             .await
             .unwrap()
             .into_inner();
-        answer.leader.is_none().then_some(())
+        answer.leader.is_none()
     })
     .await;
     println!("cut off: the others had a leader after {elected:.2?}");

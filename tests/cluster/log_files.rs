@@ -6,9 +6,9 @@ use std::process::{Command, Stdio};
 
 use minfs_proto::dfs::FileType;
 
-use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
+use crate::support::cluster::{Cluster, Setup, shared_turn};
 use crate::support::process::Running;
-use crate::support::wait::until;
+use crate::support::wait::eventually;
 
 /// A log level that gives many lines for each request and each heartbeat.
 const LEVEL: &str = "debug,h2=debug";
@@ -53,14 +53,10 @@ fn signal(process: u32, signal: &str) {
 async fn rotate(process: u32, log: &Path, to: &Path) {
     fs::rename(log, to).unwrap();
     signal(process, "-HUP");
-    until(
-        &format!("{} is there again", log.display()),
-        EVENTUALLY,
-        async || {
-            let lines = fs::read_to_string(log).map_or(0, |lines| lines.lines().count());
-            (lines > 20).then_some(())
-        },
-    )
+    eventually(&format!("{} is there again", log.display()), async || {
+        let lines = fs::read_to_string(log).map_or(0, |lines| lines.lines().count());
+        lines > 20
+    })
     .await;
 }
 
@@ -80,10 +76,7 @@ async fn sighup_reopens_the_log_file_and_no_line_is_lost() {
     let logs = cluster.dir().join("logs");
     let path = |name: &str, n: usize| logs.join(format!("{name}.log.{n}"));
     let (meta_log, ds_log) = (logs.join("meta.log"), logs.join("ds.log"));
-    until("the DataServer logs", EVENTUALLY, async || {
-        ds_log.exists().then_some(())
-    })
-    .await;
+    eventually("the DataServer logs", async || ds_log.exists()).await;
     let client = cluster.client(0).await;
     let busy = tokio::spawn(async move {
         for n in 0.. {
@@ -117,16 +110,13 @@ async fn sighup_changes_nothing_without_a_log_file() {
     let _turn = shared_turn();
     let mut cluster = Cluster::formed(Setup::with_nodes(1)).await;
     let mut data_server = Process::data_server(&cluster, "ds", &[]);
-    until("the DataServer logs", EVENTUALLY, async || {
-        (!data_server.stderr().is_empty()).then_some(())
-    })
-    .await;
+    eventually("the DataServer logs", async || !data_server.stderr().is_empty()).await;
     signal(cluster.process(0), "-HUP");
     signal(data_server.process.id(), "-HUP");
     let said = "SIGHUP: there is no log file";
     cluster.logged(0, said).await;
-    until("the DataServer has the signal", EVENTUALLY, async || {
-        data_server.stderr().contains(said).then_some(())
+    eventually("the DataServer has the signal", async || {
+        data_server.stderr().contains(said)
     })
     .await;
     cluster
@@ -170,10 +160,10 @@ async fn a_metaserver_starts_in_a_read_only_working_directory() {
         process: Running(process),
         stderr,
     };
-    until("it leads", EVENTUALLY, async || {
+    eventually("it leads", async || {
         let said = server.stderr();
         assert!(server.process.try_wait().unwrap().is_none(), "it ended: {said}");
-        said.contains(">>> This node became LEADER <<<").then_some(())
+        said.contains(">>> This node became LEADER <<<")
     })
     .await;
 }

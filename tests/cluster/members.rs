@@ -9,14 +9,14 @@ use minfs_proto::dfs::FileType;
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::minfs::{done, ended, minfs, node, put, refused, succeeds};
-use crate::support::wait::until;
+use crate::support::wait::{eventually, until};
 use crate::support::writers::Writers;
 
 /// Waits until a removed node has stopped by itself.
 async fn stops(cluster: &mut Cluster, n: usize) {
-    until("the removed node has stopped", EVENTUALLY, async || {
+    eventually("the removed node has stopped", async || {
         let ended = cluster.ended(n);
-        (ended.is_some_and(|status| status.success()) || !cluster.running().contains(&n)).then_some(())
+        ended.is_some_and(|status| status.success()) || !cluster.running().contains(&n)
     })
     .await;
     assert!(
@@ -132,10 +132,10 @@ async fn a_data_server_is_safe_to_stop_while_others_have_its_blocks() {
     data.healthy(&client, EVENTUALLY).await;
     let last = data.addr(holders[0]);
     let safe = async |expected: i32, why: &str| {
-        until(why, EVENTUALLY, async || {
+        eventually(why, async || {
             let output = node(&cluster, &["safe-to-stop", &last]).await;
             let said = String::from_utf8(output.stdout).unwrap();
-            (output.status.code() == Some(expected) && said.contains(why)).then_some(())
+            output.status.code() == Some(expected) && said.contains(why)
         })
         .await;
     };
@@ -383,12 +383,11 @@ async fn the_servers_of_a_host_or_zone_are_judged_together() {
     for why in ["no majority", "writes need 2"] {
         refused(&cluster, &["safe-to-stop", "--zone", "a"], 1, why).await;
     }
-    until("the replicas are reported", EVENTUALLY, async || {
+    eventually("the replicas are reported", async || {
         let output = node(&cluster, &["safe-to-stop", "--zone", "a", "b"]).await;
         String::from_utf8(output.stdout)
             .unwrap()
             .contains("1 blocks could not be read")
-            .then_some(())
     })
     .await;
     for (first, second, code, why) in [

@@ -13,11 +13,11 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-use crate::support::cluster::{Cluster, EVENTUALLY, Setup, turn};
+use crate::support::cluster::{Cluster, Setup, turn};
 use crate::support::data_servers::Fleet;
 use crate::support::load::list;
 use crate::support::requests;
-use crate::support::wait::until;
+use crate::support::wait::eventually;
 
 /// The server's time limit of 5 s, and some extra time for a busy machine.
 const BOUND: Duration = Duration::from_millis(5500);
@@ -31,8 +31,8 @@ async fn health(cluster: &Cluster, n: usize) -> ServingStatus {
 }
 
 async fn becomes(cluster: &Cluster, n: usize, wanted: ServingStatus) {
-    until(&format!("node {n} is {wanted:?}"), EVENTUALLY, async || {
-        (health(cluster, n).await == wanted).then_some(())
+    eventually(&format!("node {n} is {wanted:?}"), async || {
+        health(cluster, n).await == wanted
     })
     .await;
 }
@@ -99,7 +99,7 @@ async fn says_no_in_time(cluster: &Cluster, n: usize) {
 
 /// Asserts that `GetLeader` names no leader soon after the lease has expired, and that it then answers at once.
 async fn knows_no_leader(cluster: &Cluster, n: usize) {
-    until(&format!("node {n} knows no leader"), EVENTUALLY, async || {
+    eventually(&format!("node {n} knows no leader"), async || {
         let begun = Instant::now();
         let answer = cluster
             .raw(n)
@@ -108,7 +108,7 @@ async fn knows_no_leader(cluster: &Cluster, n: usize) {
             .unwrap()
             .into_inner();
         let at_once = begun.elapsed() < Duration::from_millis(500);
-        (answer.leader.is_none() && at_once).then_some(())
+        answer.leader.is_none() && at_once
     })
     .await;
 }

@@ -14,9 +14,9 @@ use minfs_client::host_port;
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
 use minfs_proto::dfs::{CreateNodeRequest, FileType, GetLeaderRequest, GetNodeInfoRequest};
 
-use crate::support::cluster::{Cluster, EVENTUALLY, Setup, connect, turn};
+use crate::support::cluster::{Cluster, Setup, connect, turn};
 use crate::support::requests;
-use crate::support::wait::until;
+use crate::support::wait::eventually;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -170,8 +170,8 @@ async fn repeated_calls_succeed_after_the_leader_is_killed() {
     let clients = futures::future::join_all(clients);
     let goes_on = async || {
         let before = seen.succeeded.load(Ordering::Relaxed);
-        until("calls succeed", EVENTUALLY, async || {
-            (seen.succeeded.load(Ordering::Relaxed) > before + 100).then_some(())
+        eventually("calls succeed", async || {
+            seen.succeeded.load(Ordering::Relaxed) > before + 100
         })
         .await;
     };

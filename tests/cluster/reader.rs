@@ -18,7 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
-use crate::support::wait::{until, until_newest_format};
+use crate::support::wait::{eventually, until, until_newest_format};
 
 const BLOCK: usize = 1 << 20;
 const PACKED: usize = 200_000;
@@ -332,10 +332,7 @@ impl Site {
             opened.read_at(offset as u64, 20).await.unwrap(),
             bytes[offset..][..20]
         );
-        until("the damage is reported", EVENTUALLY, async || {
-            is_reported().then_some(())
-        })
-        .await;
+        eventually("the damage is reported", async || is_reported()).await;
     }
 }
 

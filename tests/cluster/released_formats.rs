@@ -22,7 +22,7 @@ use crate::support::http;
 use crate::support::minfs::{done, got, put};
 use crate::support::process::{program, run_ok};
 use crate::support::s3_gateway::{self, Gateway};
-use crate::support::wait::until;
+use crate::support::wait::{eventually, until};
 
 fn archive(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/golden/formats/{name}.tar.gz"))
@@ -98,11 +98,9 @@ async fn compare(old: &Path, cluster: &mut Cluster) {
         },
     )
     .await;
-    until("the state has the newest format", EVENTUALLY, async || {
+    eventually("the state has the newest format", async || {
         let state = fs::read_to_string(cluster.data_dir(0).join("lmdb/STATE")).unwrap();
-        state
-            .starts_with(&format!("minfs-state {FORMAT}\n"))
-            .then_some(())
+        state.starts_with(&format!("minfs-state {FORMAT}\n"))
     })
     .await;
 

@@ -7,7 +7,7 @@ use tonic::{Code, Request, Status};
 
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::data_servers::Fleet;
-use crate::support::requests;
+use crate::support::requests::{self, block_ids};
 use crate::support::wait::until;
 
 type Meta = MetaServerServiceClient<Channel>;
@@ -76,11 +76,7 @@ async fn life(meta: &mut Meta, ids: &str, inode: Option<u64>) -> (Code, u64, Vec
     let deleted = meta
         .delete_node(named(&format!("{ids}-delete"), delete(&path)))
         .await;
-    let blocks = allocated
-        .block_locations
-        .iter()
-        .map(|block| block.block_id)
-        .collect();
+    let blocks = block_ids(&allocated);
     (
         code(created),
         allocated.inode,

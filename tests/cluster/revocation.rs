@@ -16,10 +16,9 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use super::security::code;
-use crate::support::blocks::read_request;
-use crate::support::blocks::{DataServers, impatient};
-use crate::support::cluster::{Cluster, EVENTUALLY, connect_with, shared_turn};
-use crate::support::wait::until;
+use crate::support::blocks::{DataServers, impatient, read_request};
+use crate::support::cluster::{Cluster, connect_with, shared_turn};
+use crate::support::wait::eventually;
 
 /// The ports of the cluster, as somebody reaches them who has a copy of a stolen certificate.
 struct Thief {
@@ -136,8 +135,8 @@ async fn revoked_certificates_are_refused_everywhere_and_servers_get_new_ones() 
     for (thief, identity) in thieves.iter_mut().zip(&identities) {
         authority.revoke(identity).unwrap();
         let who = thief.who;
-        until(&format!("{who} is refused"), EVENTUALLY, async || {
-            (answers(&thief.channels).await == [Code::Unavailable; 3]).then_some(())
+        eventually(&format!("{who} is refused"), async || {
+            answers(&thief.channels).await == [Code::Unavailable; 3]
         })
         .await;
         assert!(!thief.reads_directly().await, "{who} has an old connection");

@@ -10,7 +10,7 @@ use minfs_security::{Mode, Role};
 
 use crate::support::blocks::{DataServers, content, impatient};
 use crate::support::cluster::{Cluster, EVENTUALLY, shared_turn};
-use crate::support::wait::until;
+use crate::support::wait::eventually;
 
 /// A client of one node, with the certificate of a user, and perhaps a token.
 async fn client_of(cluster: &Cluster, n: usize, user: &str, token: Option<Token>) -> Client {
@@ -86,9 +86,9 @@ async fn rights_hold_on_every_node_at_once() {
         ..Compose::default()
     });
     anna.change(joined).await.unwrap();
-    until("the file has blocks of one size", EVENTUALLY, async || {
+    eventually("the file has blocks of one size", async || {
         let located = anna.locate("/a/joined").await.unwrap();
-        (!located.needs_rewrite).then_some(())
+        !located.needs_rewrite
     })
     .await;
     let copy = tempfile::tempdir().unwrap();

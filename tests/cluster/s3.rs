@@ -14,7 +14,7 @@ use crate::support::minfs::{done, got, put};
 use crate::support::process::run_ok;
 use crate::support::s3::modules;
 use crate::support::s3_gateway::Gateway;
-use crate::support::wait::until;
+use crate::support::wait::{eventually, until};
 
 /// A cluster with so many MetaServers, and three DataServers.
 pub(super) async fn cluster_of(nodes: usize) -> (Cluster, DataServers) {
@@ -221,8 +221,8 @@ async fn a_secured_gateway_serves_the_keys_and_rights_of_users() {
     // A gateway applies the lifecycle rules when it starts.
     admin.stat("/photos/logs/old").await.unwrap();
     let _gateway = Gateway::start_with(&cluster.servers(), &[], &environment);
-    until("the object has expired", EVENTUALLY, async || {
-        matches!(admin.stat("/photos/logs/old").await, Err(Error::NotFound(_))).then_some(())
+    eventually("the object has expired", async || {
+        matches!(admin.stat("/photos/logs/old").await, Err(Error::NotFound(_)))
     })
     .await;
     admin.stat("/photos/a").await.unwrap();

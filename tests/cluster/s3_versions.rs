@@ -12,7 +12,7 @@ use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::minfs::{done, put};
 use crate::support::process::run_ok;
 use crate::support::s3_gateway::{Gateway, KEY};
-use crate::support::wait::until;
+use crate::support::wait::{eventually, until};
 
 async fn cluster_without_a_past() -> (Cluster, DataServers) {
     let cluster = Cluster::formed(Setup {
@@ -38,8 +38,8 @@ pub async fn until_the_past_has_expired(cluster: &Cluster) {
     done(&cluster.servers(), &["mkdir", "/last"]);
     done(&cluster.servers(), &["rm", "/last"]);
     let client = cluster.any_client().await;
-    until("the past has expired", EVENTUALLY, async || {
-        matches!(client.history("/last").await, Err(Error::NotFound(_))).then_some(())
+    eventually("the past has expired", async || {
+        matches!(client.history("/last").await, Err(Error::NotFound(_)))
     })
     .await;
 }
@@ -116,12 +116,11 @@ async fn lifecycle_rules_count_from_when_a_version_was_stored_or_replaced() {
     cluster.leader().await;
     done(&servers, &["mkdir", "/later"]);
     let _ahead = Gateway::start_with(&servers, &[], &environment);
-    until("the last rule is applied", EVENTUALLY, async || {
+    eventually("the last rule is applied", async || {
         matches!(
             client.stat_version("/rules", "marker/k", "").await,
             Err(Error::NotFound(_))
         )
-        .then_some(())
     })
     .await;
     steps(

@@ -21,12 +21,10 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 
-use crate::support::blocks::delete_request;
-use crate::support::blocks::read_request;
-use crate::support::blocks::{DataServers, content, impatient};
-use crate::support::cluster::{Cluster, EVENTUALLY, Setup, connect_with, shared_turn};
+use crate::support::blocks::{DataServers, content, delete_request, impatient, read_request};
+use crate::support::cluster::{Cluster, Setup, connect_with, shared_turn};
 use crate::support::requests;
-use crate::support::wait::until;
+use crate::support::wait::eventually;
 use crate::support::writers::Writers;
 
 /// A client that puts files and gets them back, one after the other. None of it may fail.
@@ -49,8 +47,8 @@ impl Transfers {
     /// Waits for one more file, which was put and got with the servers as they are now.
     async fn go_on(&self) {
         let goal = self.done.load(Ordering::Relaxed) + 2;
-        until("two more files", EVENTUALLY, async || {
-            (self.done.load(Ordering::Relaxed) >= goal || self.task.is_finished()).then_some(())
+        eventually("two more files", async || {
+            self.done.load(Ordering::Relaxed) >= goal || self.task.is_finished()
         })
         .await;
     }
@@ -142,15 +140,11 @@ async fn an_open_cluster_is_secured_under_load_and_no_request_fails() {
     };
     let two_years = Duration::from_secs(2 * 365 * 24 * 3600);
     authority.issue(&identity, &[], two_years).unwrap();
-    until(
-        "the next connection gets the new certificate",
-        EVENTUALLY,
-        async || {
-            let other = cluster.client(0).await;
-            other.list("/").await.unwrap();
-            cluster.log(0).contains("new certificates from").then_some(())
-        },
-    )
+    eventually("the next connection gets the new certificate", async || {
+        let other = cluster.client(0).await;
+        other.list("/").await.unwrap();
+        cluster.log(0).contains("new certificates from")
+    })
     .await;
     client.create("/after", FileType::Directory).await.unwrap();
 }

@@ -9,9 +9,9 @@ use minfs_client::{Client, Moment};
 use serde_json::Value;
 
 use crate::support::blocks::DataServers;
-use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
+use crate::support::cluster::{Cluster, Setup, shared_turn};
 use crate::support::minfs::{ended, minfs};
-use crate::support::wait::until;
+use crate::support::wait::eventually;
 
 /// Writes seven files below `directory`. Returns the time of the version of the first, and of the last, in Unix milliseconds.
 async fn write_files(client: &Client, directory: &str, text: &'static str) -> (i64, i64) {
@@ -23,8 +23,8 @@ async fn write_files(client: &Client, directory: &str, text: &'static str) -> (i
         files.put(content, &path, &|_| ()).await.unwrap();
         times.push(Moment::of_change(client.stat(&path).await.unwrap().version).unix_ms());
     }
-    until("the millisecond has passed", EVENTUALLY, async || {
-        (Utc::now().timestamp_millis() > times[6]).then_some(())
+    eventually("the millisecond has passed", async || {
+        Utc::now().timestamp_millis() > times[6]
     })
     .await;
     (times[0], times[6])

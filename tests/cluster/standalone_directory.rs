@@ -12,7 +12,7 @@ use crate::support::cluster::{EVENTUALLY, copy_directory};
 use crate::support::minfs::{done, ended, got, minfs, put};
 use crate::support::process::{Running, Signal, program, signal};
 use crate::support::small_disk::SmallDisk;
-use crate::support::wait::until;
+use crate::support::wait::{eventually, until};
 
 /// Sizes of a file with a block file, and of one in a pack.
 const SIZES: [usize; 2] = [300_000, 100_000];
@@ -76,8 +76,8 @@ fn a_state_that_is_older_than_the_blocks_starts_and_repeats_no_number() {
     let before = served();
     let server = Standalone::start(&data, &[]);
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(until("a later position is stored", EVENTUALLY, async || {
-        (served() != before).then_some(())
+    runtime.block_on(eventually("a later position is stored", async || {
+        served() != before
     }));
     stop(server);
     fs::remove_dir_all(data.join("meta")).unwrap();
@@ -290,19 +290,16 @@ async fn a_full_disk_serves_reads_and_deletes_and_names_the_snapshots_that_hold_
         "{refused}"
     );
     disk.fill(0);
-    until("the reserve gives space", EVENTUALLY, async || {
-        (disk.free_bytes() > 0).then_some(())
-    })
-    .await;
+    eventually("the reserve gives space", async || disk.free_bytes() > 0).await;
     // The leader measures the free space four times a second.
-    until("a delete works", EVENTUALLY, async || {
-        succeeds(&mut minfs(&server.server, &["rm", "/300000"])).then_some(())
+    eventually("a delete works", async || {
+        succeeds(&mut minfs(&server.server, &["rm", "/300000"]))
     })
     .await;
     done(&server.server, &["snapshot", "delete", "too-late"]);
     disk.free();
-    until("writes work again", EVENTUALLY, async || {
-        succeeds(&mut minfs(&server.server, &["mkdir", "/new"])).then_some(())
+    eventually("writes work again", async || {
+        succeeds(&mut minfs(&server.server, &["mkdir", "/new"]))
     })
     .await;
 
@@ -339,8 +336,8 @@ async fn keys_go_on_working_in_a_secured_cluster() {
         let mut command = Command::new(program("metaserver"));
         let command = command.arg("--config").arg(&config).stderr(Stdio::null());
         let _running = Running(command.spawn().unwrap());
-        until("the token works", EVENTUALLY, async || {
-            succeeds(minfs(&address, &["ls", "/"]).env("MINFS_TOKEN", &token)).then_some(())
+        eventually("the token works", async || {
+            succeeds(minfs(&address, &["ls", "/"]).env("MINFS_TOKEN", &token))
         })
         .await;
         let _ = fs::remove_dir_all(data.join("security"));
@@ -367,12 +364,11 @@ async fn backups_go_on_after_one_from_a_clock_that_was_ahead() {
     let schedule = "backup: { to: '${config_dir}/backups', every: 200ms }";
     fs::write(&config, fs::read_to_string(&config).unwrap() + schedule).unwrap();
     let server = Standalone::start(dir.path(), &[]);
-    until("there are two more backups", EVENTUALLY, async || {
-        (done(&server.server, &["backup", "list"])
+    eventually("there are two more backups", async || {
+        done(&server.server, &["backup", "list"])
             .matches("backup-")
             .count()
-            >= 4)
-            .then_some(())
+            >= 4
     })
     .await;
     assert!(!done(&server.server, &["backup", "verify"]).contains(ahead));

@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, members, shared_turn};
 use crate::support::load::list;
 use crate::support::minfs::{ended, minfs};
-use crate::support::wait::until;
+use crate::support::wait::{eventually, until};
 
 /// Starts a cluster whose nodes compare their hashes often. A node that starts with `never.yaml` does not compare.
 async fn comparing(setup: Setup) -> Cluster {
@@ -296,8 +296,8 @@ async fn a_large_state_is_verified_while_it_is_served_unless_its_node_was_killed
     cluster.start(n);
     cluster.complete().await;
     let verified = "verified the state: ";
-    until("the state is verified", EVENTUALLY, async || {
-        said_since(&cluster, n, before).contains(verified).then_some(())
+    eventually("the state is verified", async || {
+        said_since(&cluster, n, before).contains(verified)
     })
     .await;
     let log = said_since(&cluster, n, before);

@@ -7,7 +7,7 @@ use minfs_client::{Client, Kind, Options, Quota, Reason, Replace, Source, Watch}
 use tokio::time::timeout;
 
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
-use crate::support::wait::until;
+use crate::support::wait::eventually;
 
 /// The paths that exist, of those that change up to `last`.
 async fn created_until(watch: &mut Watch, last: &str) -> BTreeSet<String> {
@@ -102,9 +102,9 @@ async fn a_watch_loses_no_change_in_a_failover() {
     // Changes elsewhere move the moment on, and are no item.
     client.create("/elsewhere", Kind::File).await.unwrap();
     let last = client.stat("/elsewhere").await.unwrap().version;
-    until("the watch has passed that change", EVENTUALLY, async || {
+    eventually("the watch has passed that change", async || {
         assert!(watch.next().now_or_never().is_none());
-        (watch.moment().number() >= last).then_some(())
+        watch.moment().number() >= last
     })
     .await;
 }

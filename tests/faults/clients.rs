@@ -42,7 +42,7 @@ use self::mounts::{BESIDE_MOUNTS, Mounts, ON_MOUNTS};
 use crate::history::{Answer, Attributes, History, Op, Outcome, Refused};
 use crate::model::BLOCK;
 use crate::support::cluster::Cluster;
-use crate::support::requests;
+use crate::support::requests::{self, block_ids};
 
 /// The time limit of a request. The client sends it to the server, and the server answers before it.
 const DEADLINE: Duration = Duration::from_secs(2);
@@ -523,10 +523,6 @@ pub fn attributes(info: &StatInfo, with_blocks: bool) -> Attributes {
 fn blocks(answer: GetBlockLocationsResponse) -> Answer {
     Answer::Blocks {
         inode: answer.inode,
-        blocks: answer
-            .block_locations
-            .iter()
-            .map(|block| block.block_id)
-            .collect(),
+        blocks: block_ids(&answer),
     }
 }

@@ -9,6 +9,7 @@ use rand::rngs::StdRng;
 use super::dice::{noise, one_of};
 use super::grpc::Call;
 use super::support::http2::framed;
+use crate::support::requests;
 
 /// The limits of a path: its length, and the length of one name.
 const PATH: usize = 4096;
@@ -157,13 +158,8 @@ fn bad_value(rng: &mut StdRng) -> Call {
             Call::new(&of("FinalizeWrite"), request.encode_to_vec())
         }
         5 => {
-            let request = FinalizeWriteRequest {
-                path: file,
-                inode: rng.random(),
-                size,
-                md5: "x".repeat(rng.random_range(0..2000)),
-                staged_block: 0,
-            };
+            let request =
+                requests::finalize(&file, rng.random(), size, &"x".repeat(rng.random_range(0..2000)));
             Call::new(&of("FinalizeWrite"), request.encode_to_vec())
         }
         6 => beat(&"i".repeat(256), KNOWN_SERVER.1, vec![1, 2, 3]),

@@ -5,14 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
 use minfs_proto::dfs::{
-    CreateNodeRequest, DeleteNodeRequest, FileType, FinalizeWriteRequest, GetBlockLocationsRequest,
-    GetBlockLocationsResponse, GetNodeInfoRequest, ListDirectoryRequest, StatInfo,
+    CreateNodeRequest, FileType, GetBlockLocationsRequest, GetBlockLocationsResponse, GetNodeInfoRequest,
+    ListDirectoryRequest, StatInfo,
 };
 use tonic::Code;
 use tonic::transport::Channel;
 
 use crate::support::cluster::{Cluster, Setup, shared_turn};
 use crate::support::data_servers::{Fleet, addresses};
+use crate::support::requests::{self, block_ids};
 
 const BLOCK: i64 = 4 << 20;
 
@@ -61,13 +62,7 @@ async fn an_old_client_works_through_a_follower() {
     assert!(blocks.inode > 0);
     spread(&blocks);
     let md5 = "0123456789abcdef0123456789abcdef".to_owned();
-    let finalize = FinalizeWriteRequest {
-        path: path.clone(),
-        inode: blocks.inode,
-        size,
-        md5: md5.clone(),
-        ..Default::default()
-    };
+    let finalize = requests::finalize(&path, blocks.inode, size, &md5);
     assert!(meta.finalize_write(finalize).await.unwrap().into_inner().success);
 
     // The client reads the metadata that it has written.
@@ -102,14 +97,10 @@ async fn an_old_client_works_through_a_follower() {
     assert_eq!(replicas, expected);
     let read = locations(path.clone(), 0);
     let again = meta.get_block_locations(read).await.unwrap().into_inner();
-    let ids = |blocks: &GetBlockLocationsResponse| -> Vec<_> {
-        blocks
-            .block_locations
-            .iter()
-            .map(|block| block.block_id)
-            .collect()
-    };
-    assert_eq!((again.inode, ids(&again)), (blocks.inode, ids(&blocks)));
+    assert_eq!(
+        (again.inode, block_ids(&again)),
+        (blocks.inode, block_ids(&blocks))
+    );
     let list = ListDirectoryRequest {
         path: "/photos".to_owned(),
     };
@@ -137,16 +128,13 @@ async fn an_old_client_works_through_a_follower() {
     assert_eq!(blocks.block_locations.len(), 4);
     spread(&blocks);
     assert!(
-        ids(&blocks).iter().all(|id| !ids(&again).contains(id)),
+        block_ids(&blocks).iter().all(|id| !ids(&again).contains(id)),
         "block numbers never repeat"
     );
 
     // The client deletes its files.
     for path in [path, second] {
-        let delete = DeleteNodeRequest {
-            path: path.clone(),
-            recursive: false,
-        };
+        let delete = requests::delete(&path, false);
         assert!(meta.delete_node(delete).await.unwrap().into_inner().success);
         assert_eq!(
             meta.get_node_info(stat(&path)).await.unwrap_err().code(),
@@ -174,12 +162,7 @@ async fn a_read_request_with_an_outdated_size_changes_nothing() {
             .await
             .unwrap()
             .into_inner();
-        let ids: Vec<_> = answer
-            .block_locations
-            .iter()
-            .map(|block| block.block_id)
-            .collect();
-        (answer.inode, ids)
+        (answer.inode, block_ids(&answer))
     };
     let stat = async || {
         let request = GetNodeInfoRequest { path: path() };
@@ -202,20 +185,11 @@ async fn a_read_request_with_an_outdated_size_changes_nothing() {
         if size == new {
             blocks(BLOCK).await;
         }
-        let finalize = FinalizeWriteRequest {
-            path: path(),
-            inode,
-            size,
-            md5: format!("{size:032x}"),
-            ..Default::default()
-        };
+        let finalize = requests::finalize(&path(), inode, size, &format!("{size:032x}"));
         meta.clone().finalize_write(finalize).await.unwrap();
         assert_eq!(blocks(0).await, (inode, written));
         if size == old {
-            let delete = DeleteNodeRequest {
-                path: path(),
-                recursive: false,
-            };
+            let delete = requests::delete(&path(), false);
             meta.clone().delete_node(delete).await.unwrap();
         }
     }

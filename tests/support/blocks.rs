@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::Duration;
 
 use minfs_client::Client;
@@ -15,7 +15,7 @@ use minfs_security::{Mode, Role};
 use tempfile::TempDir;
 
 use super::cluster::{Cluster, EVENTUALLY, Port, Setup};
-use super::process::{Logged, processor_time, program};
+use super::process::{Logged, Running, processor_time, program};
 use super::wait::{until, until_newest_format};
 
 /// Returns a configuration with short timeouts, so that a DataServer is declared lost after seconds instead of minutes.
@@ -35,7 +35,7 @@ struct Server {
     port: Port,
     data: PathBuf,
     log: PathBuf,
-    process: Option<Child>,
+    process: Option<Running>,
     environment: Vec<(&'static str, PathBuf)>,
 }
 
@@ -128,7 +128,7 @@ impl DataServers {
 
     /// Sends SIGKILL and waits until the process has ended.
     pub fn kill(&mut self, n: usize) {
-        self.servers[n].kill();
+        self.servers[n].process = None;
     }
 
     /// Sets the executable for all DataServers that are started later, in place of this build's `dataserver`.
@@ -299,19 +299,12 @@ impl Server {
             environment: Vec::new(),
         }
     }
-
-    fn kill(&mut self) {
-        if let Some(mut process) = self.process.take() {
-            let _ = process.kill();
-            let _ = process.wait();
-        }
-    }
 }
 
 impl Drop for DataServers {
     fn drop(&mut self) {
         for server in &mut self.servers {
-            server.kill();
+            server.process = None;
             if std::thread::panicking() {
                 let log = fs::read_to_string(&server.log).unwrap_or_default();
                 let lines: Vec<_> = log.lines().collect();

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus};
+use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
 
 use minfs_client::{Client, Options, Source};
@@ -28,10 +28,10 @@ use minfs_security::{Authority, Identity, Mode, Role as Who, Settings, Tls};
 use tempfile::TempDir;
 use tonic::transport::Channel;
 
-use super::process::{self, Logged, Signal, processor_time, program};
+use super::process::{self, Logged, Running, Signal, processor_time, program};
 #[allow(unused_imports, reason = "not every test program takes turns")]
 pub use super::turns::{Turn, shared_turn, turn};
-use super::wait::{until, until_newest_format};
+use super::wait::{eventually, until, until_newest_format};
 
 /// How long a test waits for a condition that the cluster should reach by itself. The limit is generous because the
 /// machine may be busy.
@@ -174,7 +174,7 @@ pub struct Node {
     log: PathBuf,
     environment: Vec<(&'static str, PathBuf)>,
     config: String,
-    process: Option<Child>,
+    process: Option<Running>,
     /// The exit status of the node's last process, if that process exited by itself.
     exit: Option<ExitStatus>,
     channel: Channel,
@@ -509,7 +509,7 @@ impl Cluster {
 
     /// Sends SIGKILL and waits until the process has ended.
     pub fn kill(&mut self, n: usize) {
-        self.nodes[n].kill();
+        self.nodes[n].process = None;
     }
 
     /// Sends SIGTERM, waits until the process has ended, and returns its exit status.
@@ -597,14 +597,10 @@ impl Cluster {
 
     /// Waits until the log of a node contains this text.
     pub async fn logged(&mut self, n: usize, text: &str) {
-        until(
-            &format!("{} logs {text:?}", self.nodes[n].name),
-            EVENTUALLY,
-            async || {
-                self.check_processes();
-                self.log(n).contains(text).then_some(())
-            },
-        )
+        eventually(&format!("{} logs {text:?}", self.nodes[n].name), async || {
+            self.check_processes();
+            self.log(n).contains(text)
+        })
         .await;
     }
 
@@ -818,7 +814,7 @@ pub fn copy_directory(from: &Path, to: &Path) {
 impl Drop for Cluster {
     fn drop(&mut self) {
         for node in &mut self.nodes {
-            node.kill();
+            node.process = None;
         }
         if std::thread::panicking() {
             if std::env::var_os("MINFS_TEST_KEEP").is_some() {
@@ -885,14 +881,6 @@ impl Node {
         self.process = None;
         self.exit = Some(ended);
         self.exit
-    }
-
-    fn kill(&mut self) {
-        if let Some(mut process) = self.process.take() {
-            // SIGKILL also ends a paused process.
-            let _ = process.kill();
-            let _ = process.wait();
-        }
     }
 }
 

@@ -11,8 +11,8 @@ use minfs_proto::dfs::{GetLeaderRequest, HeartbeatRequest};
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
 
-use super::cluster::{Cluster, EVENTUALLY};
-use super::wait::until;
+use super::cluster::Cluster;
+use super::wait::eventually;
 
 /// The time between two heartbeats.
 const BEAT: Duration = Duration::from_millis(300);
@@ -38,14 +38,10 @@ impl Fleet {
         let stop = Arc::<AtomicBool>::default();
         let task = tokio::spawn(beat(metas, count, stop.clone()));
         let client = cluster.any_client().await;
-        until(
-            &format!("{count} DataServers are known"),
-            EVENTUALLY,
-            async || {
-                let info = client.cluster_info().await.unwrap();
-                (info.data_server.len() == usize::from(count)).then_some(())
-            },
-        )
+        eventually(&format!("{count} DataServers are known"), async || {
+            let info = client.cluster_info().await.unwrap();
+            info.data_server.len() == usize::from(count)
+        })
         .await;
         Fleet { stop, task }
     }

@@ -3,22 +3,22 @@
 
 use std::net::TcpListener;
 use std::path::PathBuf;
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::Duration;
 
 use etcd_client::{Client, ConnectOptions};
 use tempfile::TempDir;
 
-use super::process::{self, Logged, Signal};
+use super::process::{self, Logged, Running, Signal};
 use super::skip::skip;
 use super::wait::until;
 
 /// An etcd with one member. It keeps its ports and its data when its process stops.
 pub struct Etcd {
+    process: Option<Running>,
     dir: TempDir,
     client_port: u16,
     peer_port: u16,
-    process: Option<Child>,
 }
 
 impl Etcd {
@@ -93,11 +93,7 @@ impl Etcd {
 
     /// Kills the process with SIGKILL. The data stay.
     pub fn kill(&mut self) {
-        if let Some(mut process) = self.process.take() {
-            // SIGKILL also ends a stopped process.
-            let _ = process.kill();
-            let _ = process.wait();
-        }
+        self.process = None;
     }
 
     /// Removes the data of an etcd that does not run.
@@ -132,12 +128,6 @@ impl Etcd {
 
     fn log(&self) -> String {
         std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
-    }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        self.kill();
     }
 }
 

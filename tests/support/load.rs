@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::cluster::{Cluster, EVENTUALLY};
-use super::wait::until;
+use super::wait::{eventually, until};
 
 /// A request that was answered with OK.
 #[derive(Clone, Debug)]
@@ -116,21 +116,16 @@ impl Load {
     /// Waits until `more` further creates are acknowledged.
     pub async fn goes_on(&self, more: usize) {
         let goal = self.count() + more;
-        until(&format!("{more} more creates"), EVENTUALLY, async || {
-            (self.count() >= goal).then_some(())
-        })
-        .await;
+        eventually(&format!("{more} more creates"), async || self.count() >= goal).await;
     }
 
     /// Waits until `more` further creates are acknowledged through each of these nodes.
     pub async fn goes_on_through(&self, nodes: &[usize], more: usize) {
         let goals: Vec<_> = nodes.iter().map(|node| self.count_of(*node) + more).collect();
         for (node, goal) in nodes.iter().zip(goals) {
-            until(
-                &format!("{more} more creates through node {node}"),
-                EVENTUALLY,
-                async || (self.count_of(*node) >= goal).then_some(()),
-            )
+            eventually(&format!("{more} more creates through node {node}"), async || {
+                self.count_of(*node) >= goal
+            })
             .await;
         }
     }

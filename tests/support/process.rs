@@ -35,14 +35,14 @@ impl Drop for Running {
 
 pub trait Logged {
     /// Starts the command without input, and appends all its output to the file `log`.
-    fn spawn_logged(&mut self, log: &Path) -> Child;
+    fn spawn_logged(&mut self, log: &Path) -> Running;
 }
 
 impl Logged for Command {
-    fn spawn_logged(&mut self, log: &Path) -> Child {
+    fn spawn_logged(&mut self, log: &Path) -> Running {
         let log = File::options().create(true).append(true).open(log).unwrap();
         self.stdin(Stdio::null()).stdout(log.try_clone().unwrap());
-        self.stderr(log).spawn().unwrap()
+        Running(self.stderr(log).spawn().unwrap())
     }
 }
 

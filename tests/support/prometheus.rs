@@ -3,22 +3,22 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Child, Command};
+use std::process::Command;
 
 use serde_json::Value;
 use tempfile::TempDir;
 
 use super::cluster::{EVENTUALLY, Port};
 use super::http::get;
-use super::process::Logged;
+use super::process::{Logged, Running};
 use super::skip::skip;
 use super::wait::until;
 
 /// A running Prometheus. It is killed when the test ends, also when the test fails.
 pub struct Prometheus {
+    _process: Running,
     dir: TempDir,
     addr: String,
-    process: Child,
     _port: Port,
 }
 
@@ -68,7 +68,7 @@ impl Prometheus {
         let prometheus = Prometheus {
             dir,
             addr,
-            process,
+            _process: process,
             _port: port,
         };
         until("Prometheus is ready", EVENTUALLY, async || {
@@ -117,8 +117,6 @@ impl Prometheus {
 
 impl Drop for Prometheus {
     fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
         if std::thread::panicking() {
             let log = fs::read_to_string(self.dir.path().join("log")).unwrap_or_default();
             eprintln!("--- the log of Prometheus\n{log}");

@@ -2,6 +2,7 @@
 
 use minfs_proto::dfs::{
     CreateNodeRequest, DeleteNodeRequest, FileType, FinalizeWriteRequest, GetBlockLocationsRequest,
+    GetBlockLocationsResponse,
 };
 
 /// Creates an empty file or a directory.
@@ -38,4 +39,9 @@ pub fn finalize(path: &str, inode: u64, size: i64, md5: &str) -> FinalizeWriteRe
         md5: md5.to_owned(),
         staged_block: 0,
     }
+}
+
+/// Returns the ids of the blocks in the answer to [`locations`].
+pub fn block_ids(answer: &GetBlockLocationsResponse) -> Vec<u64> {
+    Vec::from_iter(answer.block_locations.iter().map(|block| block.block_id))
 }

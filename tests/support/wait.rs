@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 use minfs_client::Error;
 
+use super::cluster::EVENTUALLY;
+
 /// Calls `fact` until it returns `Some`, and returns that value. If the time limit `bound` passes first, panics with
 /// the description `what`.
 pub async fn until<T>(what: &str, bound: Duration, mut fact: impl AsyncFnMut() -> Option<T>) -> T {
@@ -16,6 +18,11 @@ pub async fn until<T>(what: &str, bound: Duration, mut fact: impl AsyncFnMut() -
         assert!(begun.elapsed() < bound, "not within {bound:?}: {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+}
+
+/// Waits until `fact` is true, for at most [`EVENTUALLY`].
+pub async fn eventually(what: &str, mut fact: impl AsyncFnMut() -> bool) {
+    until(what, EVENTUALLY, async || fact().await.then_some(())).await;
 }
 
 /// Waits until a new cluster uses the newest format. Before that, it stores no CRC-32C, for example.

@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 
 use super::cluster::{Cluster, EVENTUALLY};
 use super::load::list;
-use super::wait::until;
+use super::wait::{eventually, until};
 
 /// A group of running clients, each of which creates one file after the other in `/written`.
 pub struct Writers {
@@ -57,8 +57,8 @@ impl Writers {
     /// Waits until `more` further files are written.
     pub async fn go_on(&self, more: u64) {
         let goal = self.count.load(Ordering::Relaxed) + more;
-        until(&format!("{more} more files"), EVENTUALLY, async || {
-            (self.count.load(Ordering::Relaxed) >= goal).then_some(())
+        eventually(&format!("{more} more files"), async || {
+            self.count.load(Ordering::Relaxed) >= goal
         })
         .await;
     }

@@ -45,6 +45,11 @@ pub async fn until<T>(what: &str, mut fact: impl AsyncFnMut() -> Option<T>) -> T
     }
 }
 
+/// Waits until `fact` is true.
+pub async fn eventually(what: &str, mut fact: impl AsyncFnMut() -> bool) {
+    until(what, async || fact().await.then_some(())).await;
+}
+
 /// The received heartbeats and the prepared answers of a test MetaServer.
 #[derive(Debug, Default)]
 pub struct MetaServerState {

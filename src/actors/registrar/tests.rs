@@ -114,14 +114,7 @@ async fn the_desired_state_follows_leadership() {
         (leadership(7, Role::Follower), Some(leads(7, false))),
         (leadership(6, Role::Leader), None),
         (leadership(8, Role::Follower), Some(leads(8, false))),
-        (
-            LeadershipChanged {
-                term: 9,
-                role: Role::Candidate,
-                leader: None,
-            },
-            None,
-        ),
+        (crate::testing::role(9, Role::Candidate), None),
         (leadership(9, Role::Leader), Some(leads(9, true))),
         (leadership(8, Role::Follower), None),
     ] {

@@ -21,7 +21,7 @@ use crate::standalone::Standalone;
 use crate::support::blocks::{DataServers, content, impatient};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup};
 use crate::support::process::program;
-use crate::support::wait::until;
+use crate::support::wait::{eventually, until};
 
 const WRITERS: usize = 2;
 const ROUNDS: usize = 5;
@@ -198,9 +198,9 @@ async fn restored_cluster(backup: &str) -> Tree {
     let (operator, repair) = (Operator::of(&cluster.servers()), ["backup", "repair", backup]);
     let fsck = || operator.command(&["fsck"]).output().unwrap();
     // fsck does not report a block as missing in the first seconds after its write.
-    until("fsck misses the blocks", EVENTUALLY, async || {
+    eventually("fsck misses the blocks", async || {
         let said = fsck().stdout;
-        (String::from_utf8_lossy(&said).contains("minfs backup repair")).then_some(())
+        String::from_utf8_lossy(&said).contains("minfs backup repair")
     })
     .await;
     operator.says(1, "minfs backup repair", &["fsck"]);

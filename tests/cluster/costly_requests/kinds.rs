@@ -17,6 +17,7 @@ use tonic::{Request, Status};
 
 use crate::support::claims::{claim, repeat};
 use crate::support::minfs::extended;
+use crate::support::requests;
 
 /// One connection of the user.
 #[derive(Clone)]
@@ -151,11 +152,7 @@ fn each(path: &str) -> v1::LocateEachRequest {
 }
 
 fn blocks(path: &str, size: i64) -> dfs::GetBlockLocationsRequest {
-    dfs::GetBlockLocationsRequest {
-        path: path.into(),
-        size,
-        staged: false,
-    }
+    requests::locations(path, size)
 }
 
 fn attributes(names: usize) -> Operation {

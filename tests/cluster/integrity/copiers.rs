@@ -9,10 +9,10 @@ use super::doors::{Door, Doors};
 use super::site::{Disks, ROWS, Row, SERVERS, Site};
 use super::{ALL_LINKS, Table, differing, read, setup};
 use crate::support::blocks::checked;
-use crate::support::cluster::{EVENTUALLY, Setup, shared_turn};
+use crate::support::cluster::{Setup, shared_turn};
 use crate::support::link::Way;
 use crate::support::mount::MountPoints;
-use crate::support::wait::until;
+use crate::support::wait::eventually;
 
 /// How long a job may take while one DataServer is faulty.
 const PATIENCE: Duration = Duration::from_secs(90);
@@ -187,12 +187,12 @@ async fn cells(copier: Copier, fault: Fault, former: Option<&Path>, table: &mut 
     }
     copier.begin(&mut site, &doors).await;
     if let Fault::Flips(way) = fault {
-        until("bits flip", EVENTUALLY, async || {
+        eventually("bits flip", async || {
             // This fails while links flip. It is repeated, because the restarted DataServers may take no block yet.
             if copier == Copier::Restore {
                 drop(doors.run(&["backup", "repair", "./backup"]).await);
             }
-            (site.flipped() >= 3).then_some(())
+            site.flipped() >= 3
         })
         .await;
         site.flip(if way == Way::Out { &[FAULTY] } else { &[] }, way);

@@ -13,7 +13,7 @@ use crate::support::blocks::{DataServers, content, read_block};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::minfs::{done, got};
 use crate::support::mount::MountPoints;
-use crate::support::wait::until;
+use crate::support::wait::{eventually, until};
 
 const PATH: &str = "/bucket/set/Replicated";
 
@@ -105,9 +105,9 @@ async fn without_a_checksum_nobody_reads_until_an_operator_decides() {
     let site = Site::start(setup(), None).await;
     let (block, finalize) = store(&site, &[1]).await;
     site.client.change(Operation::Finalize(finalize)).await.unwrap();
-    until("the block is disputed", EVENTUALLY, async || {
+    eventually("the block is disputed", async || {
         let counts = check_files(&site.client, "", 0).await.unwrap().counts;
-        ((counts.disputed_blocks, counts.missing) == (1, 1)).then_some(())
+        (counts.disputed_blocks, counts.missing) == (1, 1)
     })
     .await;
 

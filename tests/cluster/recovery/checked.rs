@@ -8,11 +8,10 @@ use serde_json::Value;
 
 use super::restored::restore;
 use crate::integrity::until_sealed;
-use crate::support::blocks::delete_request;
-use crate::support::blocks::{DataServers, content};
+use crate::support::blocks::{DataServers, content, delete_request};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::minfs::{done, ended, got, minfs, put};
-use crate::support::wait::until;
+use crate::support::wait::{eventually, until};
 
 /// More than the MetaServers take inline.
 const SIZE: usize = 100_000;
@@ -186,15 +185,10 @@ async fn a_snapshot_is_checked_and_replicated_after_its_deleted_directory_has_ex
     done(&servers, &["rm", "-r", "/dir"]);
     let holder = data.addr(usize::from(replica(&data.addr(0), block).await.is_none()));
     write_replica(&holder, block, content(9, SIZE)).await;
-    until(
-        "the damaged file is found in the expired directory",
-        EVENTUALLY,
-        async || {
-            let said = fsck(&cluster, &["--deep"]).1;
-            (said.contains("/(deleted directory ") && said.contains("/a (in snapshot monday): damaged"))
-                .then_some(())
-        },
-    )
+    eventually("the damaged file is found in the expired directory", async || {
+        let said = fsck(&cluster, &["--deep"]).1;
+        said.contains("/(deleted directory ") && said.contains("/a (in snapshot monday): damaged")
+    })
     .await;
 
     write_replica(&holder, block, content(1, SIZE)).await;

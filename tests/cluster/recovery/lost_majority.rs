@@ -12,7 +12,7 @@ use super::{file, metaserver, put_files, text};
 use crate::support::blocks::DataServers;
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::minfs::{done, got};
-use crate::support::wait::until;
+use crate::support::wait::{eventually, until};
 
 /// Runs `metaserver recover` and types an answer.
 fn recover(data_dir: &Path, answer: &str) -> Output {
@@ -103,9 +103,9 @@ async fn one_of_three_nodes_becomes_a_cluster_of_its_own() {
     let there: BTreeSet<_> = data.replicas().into_keys().collect();
     assert!(unknown.is_subset(&there), "{unknown:?} {there:?}");
     done(&servers, &["fsck", "--allow-mass-delete"]);
-    until("the blocks are deleted", EVENTUALLY, async || {
+    eventually("the blocks are deleted", async || {
         let there: BTreeSet<_> = data.replicas().into_keys().collect();
-        unknown.is_disjoint(&there).then_some(())
+        unknown.is_disjoint(&there)
     })
     .await;
 

@@ -19,7 +19,7 @@ use crate::support::blocks::{DataServers, checked, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::minfs::{done, ended, got, minfs, put};
 use crate::support::small_disk::SmallDisk;
-use crate::support::wait::until;
+use crate::support::wait::{eventually, until};
 
 /// The past expires at once, because the DataServers never have enough space. Only snapshots keep something.
 fn without_a_past() -> Setup {
@@ -100,12 +100,9 @@ impl BusyWriter {
 async fn garbage_is_deleted(data: &DataServers, servers: &str) {
     let blocks = put_files(data, servers, "control", 1);
     done(servers, &["rm", "/control-0"]);
-    until("the past has expired", EVENTUALLY, async || {
+    eventually("the past has expired", async || {
         let there = data.replicas();
-        blocks
-            .iter()
-            .all(|block| !there.contains_key(block))
-            .then_some(())
+        blocks.iter().all(|block| !there.contains_key(block))
     })
     .await;
 }
@@ -153,8 +150,8 @@ async fn a_cluster_begins_anew_from_a_backup_with_every_file_whole() {
         refused(&output, "No space left on device");
     }
     let restored = restore(&cluster, &name, &dir, &place);
-    println!("{}", text(&restored));
-    assert!(restored.status.success());
+    assert!(restored.status.success(), "{}", text(&restored));
+    assert!(text(&restored).contains("Repeat each later deletion or revocation"));
     cluster.start(0);
     let leads = |status: &_| minfs_client::proto::admin::GetNodeStatusResponse::role(status) == Role::Leader;
     cluster.until_status(0, "leads itself", leads).await;

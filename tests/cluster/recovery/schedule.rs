@@ -7,7 +7,7 @@ use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::http::metric;
 use crate::support::minfs::{ended, minfs};
 use crate::support::s3::S3;
-use crate::support::wait::until;
+use crate::support::wait::{eventually, until};
 
 #[tokio::test]
 async fn the_leader_makes_backups_and_deletes_old_ones() {
@@ -46,20 +46,16 @@ async fn the_leader_makes_backups_and_deletes_old_ones() {
     assert!(run(&["backup", "verify", &last]).contains(&last));
     assert!(run(&["backup", "verify"]).contains("sound"));
     // On a busy machine, one snapshot can expire before the next backup has begun.
-    until("a backup has a snapshot", EVENTUALLY, async || {
-        run(&["snapshot", "list"]).contains("backup-").then_some(())
+    eventually("a backup has a snapshot", async || {
+        run(&["snapshot", "list"]).contains("backup-")
     })
     .await;
-    until(
-        "the first backup and its snapshot are deleted",
-        EVENTUALLY,
-        async || {
-            let found = names(&run(&["backup", "list", "s3://disaster/minfs/"]));
-            assert!(!found.is_empty());
-            let left = names(&run(&["snapshot", "list"]));
-            (!found.contains(&first) && !left.contains(&first)).then_some(())
-        },
-    )
+    eventually("the first backup and its snapshot are deleted", async || {
+        let found = names(&run(&["backup", "list", "s3://disaster/minfs/"]));
+        assert!(!found.is_empty());
+        let left = names(&run(&["snapshot", "list"]));
+        !found.contains(&first) && !left.contains(&first)
+    })
     .await;
 
     for command in ["create", "list"] {

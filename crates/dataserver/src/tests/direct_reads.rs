@@ -117,7 +117,7 @@ async fn a_reader_that_takes_nothing_is_disconnected() {
     let mut stream = connect(&Tls::off(), &node).await;
     stream.write_all(&request(1, b"").unwrap()).await.unwrap();
     assert_eq!(stream.read_u64().await.unwrap(), data.len() as u64);
-    until("it is given up", async || (!is_open(&node, 1)).then_some(())).await;
+    eventually("it is given up", async || !is_open(&node, 1)).await;
     let mut rest = Vec::new();
     let ended = stream.read_to_end(&mut rest).await;
     assert!(ended.is_err() || rest.len() < data.len(), "{ended:?}");

@@ -95,10 +95,7 @@ async fn meta_servers_of_another_cluster_get_no_reports_and_give_no_orders() {
         };
         state.orders.push((a.server.id().to_owned(), delete));
     }
-    until("the order was given", async || {
-        meta.state().orders.is_empty().then_some(())
-    })
-    .await;
+    eventually("the order was given", async || meta.state().orders.is_empty()).await;
     let before = meta.state().heartbeats.len();
     // A change that would normally trigger a heartbeat.
     let block = (minfs_proto::ids::BlockId(2), vec![b"x".to_vec().into()]);
@@ -114,14 +111,13 @@ async fn meta_servers_of_another_cluster_get_no_reports_and_give_no_orders() {
         settings.heartbeat_interval = Duration::from_millis(50);
     })
     .await;
-    until("the other DataServer sends heartbeats", async || {
+    eventually("the other DataServer sends heartbeats", async || {
         let state = meta.state();
         let heartbeats = state.heartbeats.iter();
-        (heartbeats
+        heartbeats
             .filter(|(_, beat)| beat.data_server_id == other.server.id())
             .count()
-            > 20)
-            .then_some(())
+            > 20
     })
     .await;
     let id = a.server.id();

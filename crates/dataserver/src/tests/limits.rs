@@ -95,10 +95,7 @@ async fn a_write_that_trickles_ends_and_a_slow_one_does_not() {
         tokio::join!(send(1, 1), send(2, 4096)),
         (Code::Cancelled, Code::Ok)
     );
-    until("nothing is left", async || {
-        (unfinished(a.path()) == 0).then_some(())
-    })
-    .await;
+    eventually("nothing is left", async || unfinished(a.path()) == 0).await;
     assert_eq!(a.blocks().0, [2]);
 }
 

@@ -186,19 +186,13 @@ async fn a_cancelled_write_leaves_no_file_on_any_server() {
     let all = [a.addr(), b.addr(), c.addr()];
     // The length is not declared, so only the broken stream shows that data are missing.
     let writing = write_and_wait(&a.peer, metadata(1, &all), some_bytes(1 << 20, 0));
-    until("all servers are writing", async || {
-        [&a, &b, &c]
-            .iter()
-            .all(|node| unfinished(node.path()) == 1)
-            .then_some(())
+    eventually("all servers are writing", async || {
+        [&a, &b, &c].iter().all(|node| unfinished(node.path()) == 1)
     })
     .await;
     writing.abort();
-    until("all partial files are gone", async || {
-        [&a, &b, &c]
-            .iter()
-            .all(|node| unfinished(node.path()) == 0)
-            .then_some(())
+    eventually("all partial files are gone", async || {
+        [&a, &b, &c].iter().all(|node| unfinished(node.path()) == 0)
     })
     .await;
     for node in [&a, &b, &c] {
@@ -250,9 +244,9 @@ async fn data_that_differ_from_the_declaration_are_not_stored() {
         let status = write(&a.peer, metadata, &data).await.unwrap_err();
         assert_eq!(status.code(), code, "{status}");
         assert!(status.message().contains(named), "{status}");
-        until("nothing is kept", async || {
+        eventually("nothing is kept", async || {
             let nothing = |node: &Node| unfinished(node.path()) == 0 && node.blocks().0.is_empty();
-            (nothing(&a) && nothing(&b)).then_some(())
+            nothing(&a) && nothing(&b)
         })
         .await;
     }
@@ -359,10 +353,7 @@ async fn copy_and_delete_by_request() {
     content[1_000_000] ^= 1;
     std::fs::write(block_file(a.path(), 7), content).unwrap();
     assert_eq!(copy(&c, 7, a.addr()).await.unwrap_err().code(), Code::DataLoss);
-    until("nothing is kept", async || {
-        (unfinished(c.path()) == 0).then_some(())
-    })
-    .await;
+    eventually("nothing is kept", async || unfinished(c.path()) == 0).await;
     assert_eq!(c.blocks().0, [0; 0]);
 
     for _ in 0..2 {
@@ -421,14 +412,14 @@ async fn too_many_writes_at_once_are_refused() {
     let meta = MetaServer::start();
     let a = Node::with(&meta, |settings| settings.max_writes = 2).await;
     let writing = [1, 2].map(|block| write_and_wait(&a.peer, metadata(block, &[]), vec![0; WITH_FILE]));
-    until("both write", async || (unfinished(a.path()) == 2).then_some(())).await;
+    eventually("both write", async || unfinished(a.path()) == 2).await;
     let status = write(&a.peer, metadata(3, &[]), b"x").await.unwrap_err();
     assert_eq!(status.code(), Code::ResourceExhausted);
     for write in writing {
         write.abort();
     }
-    until("there is room again", async || {
-        write(&a.peer, metadata(3, &[]), b"x").await.is_ok().then_some(())
+    eventually("there is room again", async || {
+        write(&a.peer, metadata(3, &[]), b"x").await.is_ok()
     })
     .await;
 }
@@ -442,8 +433,8 @@ async fn a_silent_client_is_disconnected() {
     let writing = write_and_wait(&a.peer, metadata(1, &[b.addr()]), vec![0; WITH_FILE]);
     let status = writing.await.unwrap().unwrap_err();
     assert_eq!(status.code(), Code::Cancelled, "{status}");
-    until("nothing is left", async || {
-        (unfinished(a.path()) + unfinished(b.path()) == 0).then_some(())
+    eventually("nothing is left", async || {
+        unfinished(a.path()) + unfinished(b.path()) == 0
     })
     .await;
     assert_eq!((a.blocks().0, b.blocks().0), (vec![], vec![]));
@@ -480,7 +471,7 @@ async fn a_stalled_reader_is_disconnected() {
     let (a, _) = impatient(&meta).await;
     let mut stream = begin_read(&a.peer, 1).await.unwrap();
     stream.message().await.unwrap().unwrap();
-    until("it is given up", async || (!is_open(&a, 1)).then_some(())).await;
+    eventually("it is given up", async || !is_open(&a, 1)).await;
     let status = loop {
         match stream.message().await {
             Ok(message) => assert!(message.is_some(), "a regular end"),
@@ -502,15 +493,12 @@ async fn a_clean_stop_finishes_writes_and_releases_the_directory() {
         peer.write_block(stream).await
     });
     more.send(chunk(vec![1; WITH_FILE])).await.unwrap();
-    until("it is being written", async || {
-        (unfinished(a.path()) == 1).then_some(())
-    })
-    .await;
+    eventually("it is being written", async || unfinished(a.path()) == 1).await;
     let Node { dir, server, .. } = a;
     let addr = server.local_addr();
     let stopping = tokio::spawn(server.stop());
-    until("new requests are refused", async || {
-        tokio::net::TcpStream::connect(addr).await.is_err().then_some(())
+    eventually("new requests are refused", async || {
+        tokio::net::TcpStream::connect(addr).await.is_err()
     })
     .await;
     more.send(chunk("the end")).await.unwrap();

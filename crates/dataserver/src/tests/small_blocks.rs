@@ -196,14 +196,13 @@ async fn the_size_and_the_number_of_calls_are_limited() {
     let mut one = client(a.addr());
     // If a call below was faster, this one is refused and tries again.
     let waits = tokio::spawn(async move { while one.write(stream::pending()).await.is_err() {} });
-    until("the second call is refused", async || {
+    eventually("the second call is refused", async || {
         let answer = timeout(
             Duration::from_millis(100),
             client(a.addr()).write(stream::pending()),
         )
         .await;
-        let refused = answer.is_ok_and(|answer| answer.unwrap_err().code() == Code::ResourceExhausted);
-        refused.then_some(())
+        answer.is_ok_and(|answer| answer.unwrap_err().code() == Code::ResourceExhausted)
     })
     .await;
     waits.abort();

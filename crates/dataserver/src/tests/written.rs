@@ -74,20 +74,14 @@ async fn a_slow_write_does_not_replace_what_was_finalized_meanwhile() {
     // For block 2, the slow write is a retry.
     assert_eq!(send(&node, 2, &slow).await, Ok(true));
     for block in [1, 2] {
-        until("no write is under way", async || {
-            (unfinished(node.path()) == 0).then_some(())
-        })
-        .await;
+        eventually("no write is under way", async || unfinished(node.path()) == 0).await;
         let ((sender, messages), mut peer) = (mpsc::unbounded(), node.peer.clone());
         sender.unbounded_send(first(metadata(block, &[]))).unwrap();
         for data in slow.chunks(64 << 10) {
             sender.unbounded_send(chunk(data.to_vec())).unwrap();
         }
         let call = tokio::spawn(async move { peer.write_block(messages).await });
-        until("it has begun", async || {
-            (unfinished(node.path()) == 1).then_some(())
-        })
-        .await;
+        eventually("it has begun", async || unfinished(node.path()) == 1).await;
         assert_eq!(send(&node, block, &fast).await, Ok(true));
         meta.state().written.push(block);
         drop(sender);
@@ -125,8 +119,8 @@ async fn a_replica_is_kept_if_its_block_is_sealed_while_its_deletion_is_checked(
     for block in [1, 2] {
         meta.order(node.server.id(), Action::DeleteBlock, block, &[]);
     }
-    until("the unsealed block is deleted", async || {
-        (!node.blocks().0.contains(&2)).then_some(())
+    eventually("the unsealed block is deleted", async || {
+        !node.blocks().0.contains(&2)
     })
     .await;
     assert_eq!(node.blocks().0, [1]);

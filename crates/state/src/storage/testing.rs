@@ -2,15 +2,16 @@
 
 use std::path::Path;
 
-use minfs_proto::ids::{BlockId, ServerId};
+use minfs_proto::ids::{BlockId, InodeId, ServerId};
 use minfs_proto::path::CleanPath;
 use minfs_proto::raft as pb;
 
 use super::{LogRecord, RecordContent, StorageOptions};
 use crate::domain::command::{
-    AllocationPlan, AttributeChange, ClientOp, Command, NewKind, Op, Replace, Target, UpkeepOp,
+    AllocationPlan, AttributeChange, ClientOp, Command, Condition, NewKind, Op, Part, Replace, Target,
+    UpkeepOp,
 };
-use crate::domain::state::{ALL_OWN, Stamp};
+use crate::domain::state::{ALL_OWN, Checksums, ServerStatus, Stamp};
 use crate::encoding::encode_batch;
 
 /// The options of a storage that can grow to `map_size` bytes, and is verified when it is opened.
@@ -90,6 +91,23 @@ pub fn rename(from: &str, to: &str, replace: Replace) -> Op {
     })
 }
 
+/// Makes one file of several.
+pub fn join(raw: &str, sources: &[&str]) -> Op {
+    let whole = |source: &&str| Part::File {
+        file: target(source),
+        at: Stamp::PRESENT,
+        blocks: 0..u64::MAX,
+    };
+    Op::Client(ClientOp::Compose {
+        target: target(raw),
+        parts: sources.iter().map(whole).collect(),
+        checksums: Checksums::default(),
+        attributes: AttributeChange::default(),
+        condition: Condition::Any,
+        block_checksums: Vec::new(),
+    })
+}
+
 /// Records that a replica has moved to another DataServer.
 pub fn move_replica(block: u64, from: u32, to: u32) -> Op {
     Op::Upkeep(UpkeepOp::MoveReplica {
@@ -97,6 +115,18 @@ pub fn move_replica(block: u64, from: u32, to: u32) -> Op {
         from: ServerId(from),
         to: ServerId(to),
     })
+}
+
+/// Sets the status of the DataServer with this number.
+pub fn set_status(server: u32, status: ServerStatus) -> Op {
+    let server = ServerId(server);
+    Op::Upkeep(UpkeepOp::SetDataServerStatus { server, status })
+}
+
+/// Forgets the garbage whose runs begin with these blocks.
+pub fn release(runs: &[u64]) -> Op {
+    let runs = runs.iter().copied().map(BlockId).collect();
+    Op::Upkeep(UpkeepOp::ReleaseGarbage { runs })
 }
 
 /// Creates a snapshot of the moment `at`.
@@ -128,6 +158,20 @@ pub fn allocation(target: Target, size: u64, plan: Option<AllocationPlan>, stage
         wishes: Default::default(),
         block_checksums: Vec::new(),
     }
+}
+
+/// Ends a write of an old client.
+pub fn finalize_with(raw: &str, inode: InodeId, size: u64, checksums: Checksums) -> Op {
+    Op::Client(ClientOp::Finalize {
+        target: target(raw),
+        inode,
+        size,
+        checksums,
+        staged: None,
+        attributes: AttributeChange::default(),
+        condition: Condition::Any,
+        block_checksums: Vec::new(),
+    })
 }
 
 /// Registers a DataServer that has only blocks of this cluster.

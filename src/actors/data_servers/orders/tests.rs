@@ -4,6 +4,7 @@ use proptest::prelude::*;
 
 use super::removals::{MAX_PER_ANSWER, REPEAT_AFTER};
 use super::*;
+use crate::testing::removal;
 
 const BLOCK: u64 = 4 << 20;
 const MS: Duration = Duration::from_millis(1);
@@ -19,13 +20,6 @@ fn repair(block: u64, to: u32, from: &[u32]) -> Repair {
         from: from.iter().copied().map(ServerId).collect(),
         bytes: BLOCK,
         is_relocation: false,
-    }
-}
-
-fn removal(number: u32, block: u64) -> Removal {
-    Removal {
-        server: server(number),
-        block: BlockId(block),
     }
 }
 

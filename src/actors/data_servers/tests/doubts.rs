@@ -4,6 +4,7 @@ use minfs_state::domain::formats::WITH_BLOCK_CHECKSUMS;
 
 use super::*;
 use crate::sealer::seal_op;
+use crate::testing::removal;
 
 const ONE: BlockId = BlockId(1);
 const DELETE: [DataServerCommand; 1] = [DataServerCommand::Delete(ONE)];
@@ -94,10 +95,7 @@ async fn the_copy_of_an_old_data_server_counts_only_after_it_was_read_back() {
         assert_eq!(unchecked().await, []);
 
         harness.orders_for(2, &[1]).await;
-        let replica = Removal {
-            server: ServerId(2),
-            block: ONE,
-        };
+        let replica = removal(2, ONE.0);
         assert_eq!(
             (unchecked().await, harness.good().await),
             (vec![replica], vec![1, 3])

@@ -9,7 +9,7 @@ use actix::Addr;
 use minfs_proto::ids::BlockId;
 use minfs_state::domain::command::{AllocationPlan, Op, Outcome, Refusal, RefusalKind, UpkeepOp};
 use minfs_state::domain::state::{BlockRun, ServerStatus};
-use minfs_state::storage::testing::plan_of;
+use minfs_state::storage::testing::{plan_of, set_status};
 use tokio::sync::Semaphore;
 
 use super::super::raft_node::messages::{ProposeError, Role};
@@ -161,13 +161,6 @@ impl Harness {
         self.reports().await;
         self.reports().await;
     }
-}
-
-fn set_status(n: u32, status: ServerStatus) -> Op {
-    Op::Upkeep(UpkeepOp::SetDataServerStatus {
-        server: ServerId(n),
-        status,
-    })
 }
 
 fn departure(id: &str, connection: Option<u64>) -> DataServerLeft {

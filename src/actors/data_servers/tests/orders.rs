@@ -1,6 +1,7 @@
 //! The orders that DataServers get, and when the reports are complete enough for upkeep.
 
 use super::*;
+use crate::testing::removal;
 
 impl Harness {
     pub(super) async fn all_reports(&self) -> DataServerReports {
@@ -46,13 +47,6 @@ impl Harness {
     /// The answer to a heartbeat.
     pub(super) async fn orders_for(&self, n: u32, blocks: &[u64]) -> Vec<DataServerCommand> {
         self.receive(heartbeat(n, blocks.to_vec())).await.unwrap()
-    }
-}
-
-fn removal(n: u32, block: u64) -> Removal {
-    Removal {
-        server: ServerId(n),
-        block: BlockId(block),
     }
 }
 

@@ -1,29 +1,15 @@
 //! Tests the orders that tell DataServers to rewrite files.
 
-use minfs_state::domain::command::{AttributeChange, ClientOp, Condition, Outcome, Part};
-use minfs_state::domain::state::{Checksums, Stamp};
-use minfs_state::storage::testing::plan_of;
+use minfs_state::domain::command::Outcome;
+use minfs_state::storage::testing::{join, plan_of};
 
-use super::super::super::testing::{allocate, delete, finalize, mkdir, target};
+use super::super::super::testing::{allocate, delete, finalize, mkdir};
 use super::*;
 
 impl Harness {
     /// Makes a file with a short block in the middle.
     fn join(&self, path: &str) {
-        let whole = || Part::File {
-            file: target("/f"),
-            at: Stamp::PRESENT,
-            blocks: 0..u64::MAX,
-        };
-        let compose = ClientOp::Compose {
-            target: target(path),
-            parts: vec![whole(), whole()],
-            checksums: Checksums::default(),
-            attributes: AttributeChange::default(),
-            condition: Condition::Any,
-            block_checksums: Vec::new(),
-        };
-        self.state.apply(Op::Client(compose)).unwrap();
+        self.state.apply(join(path, &["/f", "/f"])).unwrap();
     }
 
     /// Sends a heartbeat, and returns the path of the file that the DataServer is told to rewrite.

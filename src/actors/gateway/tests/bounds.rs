@@ -1,8 +1,9 @@
 //! Deadlines, the limit of requests in flight, and actors that do not answer.
 
-use minfs_proto::ids::{BlockId, InodeId};
+use minfs_proto::ids::InodeId;
 use minfs_state::domain::command::Outcome;
 use minfs_state::domain::state::BlockRun;
+use minfs_state::domain::upkeep::replica_map::testing::run;
 
 use super::*;
 
@@ -62,12 +63,8 @@ async fn an_allocation_without_known_addresses_has_an_unknown_outcome() {
     let rig = with_timeout_of_a_second().await;
     rig.with(|neighbour, _| {
         let blocks = BlockRun {
-            scheme: None,
-            first: BlockId(9),
-            count: 1,
             block_size: BLOCK,
-            replication: 1,
-            servers: vec![ServerId(77)],
+            ..run(9, 1, 1, &[77])
         };
         let inode = InodeId(5);
         neighbour.on_propose = Script::Answer(Ok(Ok(Outcome::Allocated { inode, blocks })));

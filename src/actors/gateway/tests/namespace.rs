@@ -1,8 +1,10 @@
 //! Changes and reads: what the other actors get, and what the client gets.
 
-use minfs_proto::ids::{BlockId, InodeId};
+use minfs_proto::ids::InodeId;
 use minfs_state::domain::command::{Outcome, Refusal, RequestId};
 use minfs_state::domain::state::BlockRun;
+use minfs_state::domain::upkeep::replica_map::testing::run;
+use minfs_state::storage::testing::set_status;
 use tonic::Request;
 
 use super::*;
@@ -152,10 +154,7 @@ async fn a_replica_on_a_healthy_data_server_comes_first() {
         (2, ["ds-3:8000", "ds-1:8000", "ds-2:8000"]),
     ] {
         rig.with(move |neighbour, _| {
-            let op = Op::Upkeep(UpkeepOp::SetDataServerStatus {
-                server: ServerId(down),
-                status: ServerStatus::Unhealthy,
-            });
+            let op = set_status(down, ServerStatus::Unhealthy);
             neighbour.apply_ops(vec![op]);
         })
         .await;
@@ -186,12 +185,8 @@ async fn a_follower_waits_for_the_addresses_of_new_data_servers() {
     // This node has not applied the registration of the DataServers that the leader chose.
     rig.with(|neighbour, _| {
         let blocks = BlockRun {
-            scheme: None,
-            first: BlockId(7),
-            count: 1,
             block_size: BLOCK,
-            replication: 2,
-            servers: vec![ServerId(2), ServerId(1)],
+            ..run(7, 1, 2, &[2, 1])
         };
         let inode = InodeId(5);
         neighbour.on_propose = Script::Answer(Ok(Ok(Outcome::Allocated { inode, blocks })));

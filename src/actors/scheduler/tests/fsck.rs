@@ -3,7 +3,8 @@
 use super::super::messages::FsckSummary;
 use super::super::passes::{PassError, RunningPass, SliceReader};
 use super::*;
-use crate::data_servers::messages::{Removal, Repair};
+use crate::data_servers::messages::Repair;
+use crate::testing::removal;
 
 /// A file of one block, placed on DataServers 1 and 2. DataServer 2 has lost it, and 3 is empty.
 async fn one_replica_lost() -> Harness {
@@ -164,10 +165,7 @@ async fn a_record_changes_when_the_copy_is_reported() {
     });
     harness.reports(2, &[1]);
     harness.fsck().await;
-    let surplus = vec![Removal {
-        server: ServerId(2),
-        block: BlockId(1),
-    }];
+    let surplus = vec![removal(2, 1)];
     let keepers = [(BlockId(1), ids(&[1, 3]))].into();
     assert_eq!(
         harness.repairs().await,

@@ -3,19 +3,19 @@
 use minfs_state::domain::command::Orphan;
 use minfs_state::domain::state::GarbageReason;
 use minfs_state::domain::upkeep::gc::UnrecordedBlocks;
+use minfs_state::storage::testing::release;
 
 use super::super::messages::{AllowMassDelete, GcSummary};
 use super::*;
-use crate::data_servers::messages::Removal;
+use crate::testing::removal;
 
 fn removals(replicas: &[(u32, u64)]) -> RemoveGarbage {
-    let removal = |&(server, block): &(u32, u64)| Removal {
-        server: ServerId(server),
-        block: BlockId(block),
-    };
     RemoveGarbage {
         term: 1,
-        replicas: replicas.iter().map(removal).collect(),
+        replicas: replicas
+            .iter()
+            .map(|&(server, block)| removal(server, block))
+            .collect(),
     }
 }
 
@@ -71,10 +71,7 @@ async fn garbage_is_deleted_and_its_record_released_when_no_server_reports_it() 
 
     harness.change(2, |report| report.reported_ms = Some(1_700_000_100_000));
     harness.gc().await;
-    let release = Op::Upkeep(UpkeepOp::ReleaseGarbage {
-        runs: vec![BlockId(1)],
-    });
-    assert_eq!(harness.proposed().await, [release]);
+    assert_eq!(harness.proposed().await, [release(&[1])]);
     harness.gc().await;
     assert_eq!(harness.proposed().await, []);
     assert_eq!(summary(&harness).await.counts.garbage_runs, 0);
@@ -107,10 +104,7 @@ async fn with_unknown_blocks(unknown: u64) -> Harness {
     let mut harness = Harness::leading(no_grace(), 2).await;
     harness.allocate("/gone", unknown, &[1, 2]);
     harness.delete("/gone");
-    let release = Op::Upkeep(UpkeepOp::ReleaseGarbage {
-        runs: vec![BlockId(1)],
-    });
-    harness.state.apply(release).unwrap();
+    harness.state.apply(release(&[1])).unwrap();
     harness.write("/f", 100, &[1, 2]);
     let all: Vec<u64> = (1..=unknown + 100).collect();
     harness.reports(1, &all);
@@ -249,10 +243,7 @@ async fn gc_begins_early_after_an_election_and_for_new_garbage() {
     let run = harness.allocate("/gone", 1, &[1, 2]);
     assert_eq!(run.first, BlockId(1));
     harness.delete("/gone");
-    let release = Op::Upkeep(UpkeepOp::ReleaseGarbage {
-        runs: vec![BlockId(1)],
-    });
-    harness.state.apply(release).unwrap();
+    harness.state.apply(release(&[1])).unwrap();
     harness.reports(1, &[1]);
     assert_eq!(harness.remove.next().await, removals(&[]));
     harness.idle().await;

@@ -12,7 +12,7 @@ use minfs_state::domain::command::{ClientOp, Op, Outcome, UpkeepOp};
 use minfs_state::domain::state::{BlockRun, ServerStatus, Stamp};
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::space::SpaceStatus;
-use minfs_state::storage::testing::{plan_of, register_server};
+use minfs_state::storage::testing::{plan_of, register_server, set_status};
 use tokio::sync::{Semaphore, watch};
 
 use super::super::data_servers::messages::{DataServerReport, DataServerReports};
@@ -176,12 +176,7 @@ impl Harness {
     fn loses(&self, server: u32) {
         let status = ServerStatus::Down;
         let server_id = ServerId(server);
-        self.state
-            .apply(Op::Upkeep(UpkeepOp::SetDataServerStatus {
-                server: server_id,
-                status,
-            }))
-            .unwrap();
+        self.state.apply(set_status(server_id.0, status)).unwrap();
         self.change(server, |report| {
             (report.status, report.alive, report.takes_blocks) = (status, false, false);
         });

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use minfs_state::domain::upkeep::slices::{SliceBounds, read_named, read_runs};
-use minfs_state::storage::testing::{plan_of, register_server};
+use minfs_state::storage::testing::{plan_of, register_server, release};
 use proptest::prelude::*;
 
 use super::*;
@@ -66,9 +66,7 @@ fn build(steps: &[Step]) -> TestState {
                 deleted.and_then(|_| state.apply(expire_all()))
             }
             Step::Move { block } => state.apply(crate::testing::move_replica(*block, 1, 3)),
-            Step::Release { first } => state.apply(Op::Upkeep(UpkeepOp::ReleaseGarbage {
-                runs: vec![BlockId(*first)],
-            })),
+            Step::Release { first } => state.apply(release(&[*first])),
         };
     }
     state

@@ -4,17 +4,10 @@ use super::golden::BUMP;
 use super::golden_commands::{joined, nested};
 use super::*;
 use crate::domain::blocks::replicas::replicas_of;
-use crate::domain::state::BlockRun;
+use crate::domain::upkeep::replica_map::testing;
 
 fn place(first: u64, count: u64, servers: &[u32]) -> Op {
-    let run = BlockRun {
-        scheme: None,
-        first: BlockId(first),
-        count,
-        block_size: 4,
-        replication: 2,
-        servers: servers.iter().copied().map(ServerId).collect(),
-    };
+    let run = testing::run(first, count, 2, servers);
     UpkeepOp::PlaceBlocks { runs: vec![run] }.into()
 }
 

@@ -285,34 +285,8 @@ fn put(raw: &str, content: &'static [u8], servers: &[u32]) -> Op {
     })
 }
 
-/// Makes one file of several.
-fn join(raw: &str, sources: &[&str]) -> Op {
-    let whole = |source: &&str| Part::File {
-        file: target(source),
-        at: Stamp::PRESENT,
-        blocks: 0..u64::MAX,
-    };
-    Op::Client(ClientOp::Compose {
-        target: target(raw),
-        parts: sources.iter().map(whole).collect(),
-        checksums: Checksums::default(),
-        attributes: AttributeChange::default(),
-        condition: Condition::Any,
-        block_checksums: Vec::new(),
-    })
-}
-
 fn finalize(raw: &str, inode: u64, size: u64) -> Op {
-    Op::Client(ClientOp::Finalize {
-        target: target(raw),
-        inode: InodeId(inode),
-        size,
-        checksums: md5("d41d8cd9"),
-        staged: None,
-        attributes: AttributeChange::default(),
-        condition: Condition::Any,
-        block_checksums: Vec::new(),
-    })
+    finalize_with(raw, InodeId(inode), size, md5("d41d8cd9"))
 }
 
 fn with_md5(mut op: Op, text: &str) -> Op {
@@ -348,12 +322,6 @@ fn finalize_staged(raw: &str, inode: u64, size: u64, first: u64) -> Op {
 
 fn abandon(runs: &[u64]) -> Op {
     Op::Upkeep(UpkeepOp::AbandonWrites {
-        runs: runs.iter().copied().map(BlockId).collect(),
-    })
-}
-
-fn release(runs: &[u64]) -> Op {
-    Op::Upkeep(UpkeepOp::ReleaseGarbage {
         runs: runs.iter().copied().map(BlockId).collect(),
     })
 }

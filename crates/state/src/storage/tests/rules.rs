@@ -236,10 +236,7 @@ fn a_refusal_changes_only_the_applied_index() {
     ]);
     let unplanned = Op::Client(allocation(target("/a"), 1, None, false));
     let unnamed = register_server("", "localhost:1");
-    let status = Op::Upkeep(UpkeepOp::SetDataServerStatus {
-        server: ServerId(9),
-        status: crate::domain::state::ServerStatus::Down,
-    });
+    let status = set_status(9, crate::domain::state::ServerStatus::Down);
     use RefusalKind::{AlreadyExists, FailedPrecondition, InvalidArgument, NotFound};
     let cases = vec![
         (mkdir("/"), AlreadyExists, "already exists: /"),

@@ -1,11 +1,10 @@
 //! Tests for which files a rewrite is ordered, and how often.
 
-use minfs_state::domain::command::{AttributeChange, ClientOp, Condition, Op, Outcome, Part};
-use minfs_state::domain::state::Checksums;
-use minfs_state::storage::testing::plan_of;
+use minfs_state::domain::command::Outcome;
+use minfs_state::storage::testing::{join, plan_of};
 
 use super::*;
-use crate::testing::{TestState, allocate, finalize, register_data_server, target};
+use crate::testing::{TestState, allocate, finalize, register_data_server};
 
 const MIB: u64 = 1 << 20;
 
@@ -42,20 +41,7 @@ impl Leader {
             panic!("{part} is not allocated")
         };
         self.state.apply(finalize(&part, inode, size)).unwrap();
-        let whole = Part::File {
-            file: target(&part),
-            at: Stamp::PRESENT,
-            blocks: 0..u64::MAX,
-        };
-        let compose = ClientOp::Compose {
-            target: target(path),
-            parts: vec![whole; times],
-            checksums: Checksums::default(),
-            attributes: AttributeChange::default(),
-            condition: Condition::Any,
-            block_checksums: Vec::new(),
-        };
-        self.state.apply(Op::Client(compose)).unwrap();
+        self.state.apply(join(path, &vec![&*part; times])).unwrap();
     }
 
     /// Returns the path to rewrite, if any, for a heartbeat that arrives `seconds` after the start.
