@@ -8,7 +8,7 @@ import struct
 import time
 from pathlib import Path
 
-from hosts import KEYS, data_server, main, meta_server, random_file, run, start, stop, tests_in, until, works
+from hosts import KEYS, data_server, main, meta_server, random_file, run, start_server, stop, tests_in, until, works
 
 NOBODY = "setpriv --reuid 4711 --regid 4711 --clear-groups"
 
@@ -45,11 +45,7 @@ def said():
 
 
 def serve(disks, more=""):
-    Path("server.log").write_text("")
-    process = start("server", f"minfs server {' '.join(f'--data {name}' for name in disks)} --s3 127.0.0.1:9000 {more}")
-    until("it serves", lambda: ":9000" in said() or process.poll() is not None, 120)
-    assert process.poll() is None, said()
-    return process
+    return start_server(f"minfs server {' '.join(f'--data {name}' for name in disks)} --s3 127.0.0.1:9000 {more}")
 
 
 def new_disks(count, size="400m"):

@@ -93,13 +93,18 @@ def disk(name, options):
     run(f"mount -t tmpfs -o {options} none {name}")
 
 
-def server(name, more="", before="", s3="127.0.0.1:9000"):
-    """Starts `minfs server`, and waits until it serves."""
-    Path(f"{name}.log").write_text("")
-    process = start(name, f"{before} minfs server --data {os.getcwd()}/{name} --s3 {s3} {more}")
-    until(f"{name} serves", lambda: s3.split(":")[1] in Path(f"{name}.log").read_text() or process.poll() is not None)
-    assert process.poll() is None, Path(f"{name}.log").read_text()
+def start_server(command, name="server"):
+    """Starts `minfs server` with an empty log, and waits until it serves."""
+    log = Path(f"{name}.log")
+    log.write_text("")
+    process = start(name, command)
+    until(f"{name} serves", lambda: "Try it" in log.read_text() or process.poll() is not None, 120)
+    assert process.poll() is None, log.read_text()
     return process
+
+
+def server(name, more="", before="", s3="127.0.0.1:9000"):
+    return start_server(f"{before} minfs server --data {os.getcwd()}/{name} --s3 {s3} {more}", name)
 
 
 def meta_server(host, replication, more="", scheduler=""):

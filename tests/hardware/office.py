@@ -11,7 +11,7 @@ import time
 from contextlib import contextmanager
 from pathlib import Path
 
-from hosts import FAR, KEYS, NEAR, clock, disk, main, metric, random_file, repeating, run, start, stop, tests_in, until, works
+from hosts import FAR, KEYS, NEAR, clock, disk, main, metric, random_file, repeating, run, start, start_server, stop, tests_in, until, works
 
 PROFILE = "laptop/minfs/profiles/default.d"
 PERIOD = 120 * 24 * 3600
@@ -38,11 +38,7 @@ def laptop():
 
 
 def serve(options, before=""):
-    Path("server.log").write_text("")
-    process = start("server", f"{before} minfs server {options}")
-    until("it serves", lambda: "Try it" in Path("server.log").read_text() or process.poll() is not None)
-    assert process.poll() is None, Path("server.log").read_text()
-    return process
+    return start_server(f"{before} minfs server {options}")
 
 
 def connect_anna(there):

@@ -12,7 +12,7 @@ import sys
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from hosts import disk, run, start, stop, until, works
+from hosts import disk, run, start, start_server, stop, until, works
 
 GUIDES = Path(__file__).resolve().parents[2] / "docs/guides"
 NAS, PASSWORD = "nas.example.com", "a-made-up-password"
@@ -34,10 +34,7 @@ def own_copy(folder):
 
 
 def serve(more=""):
-    Path("server.log").write_text("")
-    process = start("server", f"{guide('network.md', 'server', '--network')} {more}")
-    until("it serves", lambda: "Try it" in Path("server.log").read_text())
-    return process
+    return start_server(f"{guide('network.md', 'server', '--network')} {more}")
 
 
 @contextmanager

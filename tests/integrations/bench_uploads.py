@@ -53,8 +53,7 @@ def measure(name, is_coded):
     site.minfs("backup", "create", "--with-content", place)
     after = written(site.process.pid), taken(site.data, *more), taken(place)
     print(f"| {name} | {'4+2' if is_coded else 'one disk'} |", *(f"{(now - then) / SIZE:.2f} |" for now, then in zip(after, before, strict=True)), flush=True)
-    site.process.terminate()
-    site.process.wait()
+    site.stop()
     for directory in (site.data, place, *more):
         shutil.rmtree(directory)
 

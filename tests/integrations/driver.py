@@ -77,7 +77,7 @@ def spawn(*words, environment=None):
     return servers.processes[-1]
 
 
-class Driver:
+class Driver(servers.Program):
     def __init__(self, *words, environment=None):
         self.socket, self.words, self.environment = servers.local_tree({}) / "csi.sock", words, environment
         self.start()
@@ -85,10 +85,6 @@ class Driver:
     def start(self):
         self.process = spawn(*self.words, f"--endpoint=unix://{self.socket}", environment=self.environment)
         servers.until("the driver answers", lambda: code_of(call, self.socket, "Probe") == 0)
-
-    def kill(self):
-        self.process.kill()
-        self.process.wait()
 
 
 class Controller(Driver):

@@ -60,15 +60,11 @@ class Server(servers.Standalone):
     def start(self):
         super().__init__(*self.more, data=self.data, s3=f"{self.host}:9000", **self.environment)
 
-    def kill(self):
-        self.process.kill()
-        self.process.wait()
-
     def log(self):
         return (self.data / "minfs.log").read_text()
 
 
-class Gateway:
+class Gateway(servers.Program):
     """`minfs s3` of a secured cluster."""
 
     def __init__(self, cluster, *options):
@@ -82,10 +78,6 @@ class Gateway:
     def start(self):
         self.process = servers.start("minfs", "s3", "--listen", f"{self.host}:9000", *self.options)
         assert self.process.stdout.readline(), (servers.WORK / "servers.log").read_text()[-2000:]
-
-    def kill(self):
-        self.process.kill()
-        self.process.wait()
 
     def client(self, service, *key, **more):
         return client(service, self.endpoint, *key, ca=self.security / "ca.pem", **more)

@@ -94,8 +94,7 @@ class Events(unittest.TestCase):
         site.minfs("rm", "-r", "--forever", f"/{bucket}/b")
         servers.until("the loss is told", lambda: metric(site.monitoring, 'minfs_s3_events_lost_timestamp_seconds{target="hook"'))
         self.assertNotIn("secret", site.log())
-        site.process.terminate()
-        site.process.wait()
+        site.stop()
         site.start()
         servers.until("it is told again", lambda: metric(site.monitoring, 'minfs_s3_events_lost_timestamp_seconds{target="hook"'))
 
@@ -153,8 +152,7 @@ class Events(unittest.TestCase):
         self.s3.put_object(Bucket=bucket, Key="e")
         self.s3.delete_object(Bucket=bucket, Key="a/b", VersionId=version)
         site.minfs("mv", f"/{bucket}/c", f"/{bucket}/f")
-        site.process.terminate()
-        site.process.wait()
+        site.stop()
         self.receiver.failures = 0
         site.start()
         servers.until("the events give the listing", lambda: set(self.receiver.listing(bucket)) == {"e", "f/d"})
@@ -179,8 +177,7 @@ class Events(unittest.TestCase):
             s3.create_bucket(Bucket=again)
             site.minfs("mv", f"/{renamed}", f"/moved-{renamed}")
             if restarts:
-                site.process.terminate()
-                site.process.wait()
+                site.stop()
                 site.start()
             self.receiver.failures = 0
             servers.until("the events give the listings",
@@ -269,8 +266,7 @@ class Events(unittest.TestCase):
         self.expect((PUT, "a", 1))
         self.assertEqual(self.receiver.events("other") + self.receiver.events("b-copy"), [])
         # Rules are compared with the targets at the start, and then once a minute.
-        self.site.process.terminate()
-        self.site.process.wait()
+        self.site.stop()
         self.site.start()
         servers.until("the rule is a problem", lambda: b"bucket other go nowhere" in self.site.attempt("cluster").stdout)
 
@@ -295,8 +291,7 @@ class Events(unittest.TestCase):
         for key in "ab":
             site.s3.put_object(Bucket="b-own", Key=key, Body=b"1")
         servers.until("both have come", lambda: len(receiver.listing("b-own")) == 2)
-        site.process.terminate()
-        site.process.wait()
+        site.stop()
         return site, receiver
 
     def test_an_erasure_whose_name_no_server_remembers_is_told_as_a_loss(self):

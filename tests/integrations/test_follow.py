@@ -17,7 +17,7 @@ MIB = 1 << 20
 until = servers.until
 
 
-class Follower(servers.Servers):
+class Follower(servers.Servers, servers.Program):
     """A follower that has caught up, and its backup location. Its commands know no cluster."""
 
     options = ("--server", "127.0.0.1:1")
@@ -32,10 +32,6 @@ class Follower(servers.Servers):
     def start(self):
         self.process = servers.start("minfs", *self.source, "backup", "follow", "--monitoring", self.monitoring, *self.more, self.vault)
         assert self.process.stdout.readline(), (servers.WORK / "servers.log").read_text()[-2000:]
-
-    def kill(self):
-        self.process.kill()
-        self.process.wait()
 
     def listed(self):
         return self.json("backup", "list", self.vault)

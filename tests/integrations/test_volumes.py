@@ -159,8 +159,7 @@ class Volumes(unittest.TestCase):
         self.controller.create("old")
         target = node.publish("old", "pod")
         Container(target).run("echo last >file")
-        node.process.terminate()
-        self.assertEqual(node.process.wait(), 0)
+        self.assertEqual(node.stop(), 0)
         # That release had no guard, and put each new mount over the dead one.
         (bare := node.kubelet / "bare").mkdir()
         for _ in range(2):

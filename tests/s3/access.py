@@ -10,9 +10,7 @@ import os
 import ssl
 import time
 
-import boto3
-from behaviour import ENDPOINT, S3, content, keys, main, put, refused
-from botocore.config import Config
+from behaviour import ENDPOINT, S3, client, content, keys, main, put, refused
 from botocore.exceptions import ClientError
 from doors import STRANGER, denied, in_days, minfs, set_policy, statement
 
@@ -20,9 +18,7 @@ EVERYBODY = "http://acs.amazonaws.com/groups/global/AllUsers"
 
 
 def user(name):
-    key, secret = os.environ[f"KEY_OF_{name}"].split(":")
-    config = Config(signature_version="s3v4")
-    return boto3.client("s3", endpoint_url=ENDPOINT, aws_access_key_id=key, aws_secret_access_key=secret, config=config)
+    return client(os.environ[f"KEY_OF_{name}"].split(":"), signature_version="s3v4")
 
 
 BERT, CARL = user("bert"), user("carl")

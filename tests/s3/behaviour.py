@@ -30,9 +30,10 @@ ENDPOINT = sys.argv[1]
 MIB = 1 << 20
 
 
-def client(**config):
+def client(key=(None, None), **config):
     config = {"retries": {"max_attempts": 3}, "s3": {"addressing_style": "path"}} | config
-    return boto3.client("s3", endpoint_url=ENDPOINT, region_name="us-east-1", config=Config(**config))
+    return boto3.client("s3", endpoint_url=ENDPOINT, region_name="us-east-1", aws_access_key_id=key[0],
+                        aws_secret_access_key=key[1], config=Config(**config))
 
 
 S3 = client()
@@ -561,9 +562,10 @@ def test_a_bucket_is_empty_when_all_listed_versions_are_deleted(bucket):
 
 
 def test_buckets(bucket):
-    assert bucket in [one["Name"] for one in S3.list_buckets()["Buckets"]]
+    [created] = [one for one in S3.list_buckets()["Buckets"] if one["Name"] == bucket]
     refused("BucketAlreadyOwnedByYou", 409, S3.create_bucket, Bucket=bucket, ObjectLockEnabledForBucket=True)
     put(bucket, "d/x")
+    assert created in S3.list_buckets()["Buckets"], "a new object has changed the creation date"
     refused("BucketNotEmpty", 409, S3.delete_bucket, Bucket=bucket)
     S3.delete_object(Bucket=bucket, Key="d/x")
     S3.create_multipart_upload(Bucket=bucket, Key="never")
@@ -652,13 +654,9 @@ def test_presigned_urls(bucket):
 
 
 def test_wrong_keys(bucket):
-    def other(access_key, secret):
-        return boto3.client("s3", endpoint_url=ENDPOINT, region_name="us-east-1", aws_access_key_id=access_key,
-                            aws_secret_access_key=secret, config=Config(s3={"addressing_style": "path"}))
-
     access_key = os.environ["AWS_ACCESS_KEY_ID"]
-    refused("SignatureDoesNotMatch", 403, other(access_key, "wrong").list_buckets)
-    refused("InvalidAccessKeyId", 403, other("nobody", "wrong").list_buckets)
+    refused("SignatureDoesNotMatch", 403, client((access_key, "wrong")).list_buckets)
+    refused("InvalidAccessKeyId", 403, client(("nobody", "wrong")).list_buckets)
 
 
 def test_browser_forms(bucket):

@@ -8,14 +8,13 @@ import os
 import ssl
 import sys
 
-import boto3
+import behaviour
 from behaviour import ENDPOINT, refused
 from botocore.exceptions import ClientError
 
 
 def client(user, more=""):
-    access_key, secret = os.environ[f"KEY_OF_{user}"].split(":")
-    return boto3.client("s3", endpoint_url=ENDPOINT, aws_access_key_id=access_key, aws_secret_access_key=secret + more)
+    return behaviour.client((os.environ[f"KEY_OF_{user}"] + more).split(":"))
 
 
 def denied(call, **arguments):

@@ -59,6 +59,18 @@ def read_tree(top):
     return {str(path.relative_to(top)): content(path) for path in top.rglob("*")}
 
 
+class Program:
+    """A subclass starts `process`."""
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait()
+
+    def stop(self):
+        self.process.terminate()
+        return self.process.wait()
+
+
 class Servers:
     """`url` is that of the console, and `options` make `minfs` an administrator."""
 
@@ -99,7 +111,7 @@ class Servers:
         return tuple(self.minfs("user", "key", name).decode().split())
 
 
-class Standalone(Servers):
+class Standalone(Servers, Program):
     def __init__(self, *options, data=None, s3="127.0.0.1:0", **environment):
         self.key = KEY
         key = {"MINFS_ACCESS_KEY": KEY[0], "MINFS_SECRET_KEY": KEY[1]}
