@@ -128,7 +128,9 @@ async fn an_old_client_works_through_a_follower() {
     assert_eq!(blocks.block_locations.len(), 4);
     spread(&blocks);
     assert!(
-        block_ids(&blocks).iter().all(|id| !ids(&again).contains(id)),
+        block_ids(&blocks)
+            .iter()
+            .all(|id| !block_ids(&again).contains(id)),
         "block numbers never repeat"
     );
 
