@@ -26,10 +26,12 @@ def seconds(command: str) -> float:
     return time.monotonic() - began
 
 
-def is_converted() -> bool:
+def is_converted(keeps_replicas: bool = False) -> bool:
     status = json.loads(run("minfs erasure --json"))
     progress = status["progress"]
-    return bool(progress and progress["waiting_bytes"] == progress["surplus_blocks"] == 0 and bool(progress["coded_bytes"]) == bool(status["scheme"]))
+    if not progress or progress["waiting_bytes"] or bool(progress["coded_bytes"]) != bool(status["scheme"]):
+        return False
+    return keeps_replicas or not progress["surplus_blocks"]
 
 
 def on_disks() -> int:
@@ -83,8 +85,10 @@ def cluster() -> None:
     replicated, before = read_rate(), memory()
     began = time.monotonic()
     run("minfs erasure 4+2 --yes")
-    until("all is coded", is_converted, 600)
+    until("all is coded", lambda: is_converted(keeps_replicas=True), 600)
     print(f"coded at {(LARGE / MIB + 256) / (time.monotonic() - began):.0f} MiB/s")
+    # This wait is not timed, because the count of the last replicas can be as old as `scheduler.fsck_interval`.
+    until("the replicas are deleted", is_converted, 600)
     print(f"space: {on_disks() / (LARGE + 256 * MIB):.3f} times the content")
     coded = read_rate()
     for server in servers[:2]:
