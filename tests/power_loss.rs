@@ -33,7 +33,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
-use minfs_proto::dfs::{CreateNodeRequest, DeleteNodeRequest, FileType, ListDirectoryRequest};
+use minfs_proto::dfs::{CreateNodeRequest, FileType, ListDirectoryRequest};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinHandle;

@@ -10,7 +10,6 @@ use crate::domain::command::{
     Caller, ClientOp, Credential, Limit, Op, Subject, UpkeepOp, UserChange, UserOp,
 };
 use crate::domain::formats::WITH_USERS;
-use crate::storage::testing::command_at;
 
 #[test]
 fn a_batch_in_another_format_is_refused_with_its_number() {
@@ -232,8 +231,13 @@ fn commands_for_old_members_have_no_crc32c() {
 
 fn command_by(caller: Caller, op: Op) -> Command {
     Command {
+        max_file_size: None,
+        tenure: None,
+        time_ms: 1,
+        request_id: None,
+        digest: 0,
         caller,
-        ..command_at(1, op)
+        op,
     }
 }
 
