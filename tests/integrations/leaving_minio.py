@@ -124,7 +124,7 @@ class Journey(unittest.TestCase):
         self.assertEqual(allowed(site.endpoint, "shop-user"), allowed(url, "shop-user"))
         promote = "mc admin policy attach old readwrite --user shop-user\n"
         done = peers.shell(promote + guide.replace("http://minio:9000", url), home, **variables)
-        self.assertIn("lifts the s3_actions of shop-user", done.stdout)
+        self.assertIn("lifts the s3_actions of shop-user", done.stderr)
         servers.until("the limit has ended", lambda: ("delete_object_tagging", "other") in allowed(site.endpoint, "shop-user"))
         done = peers.shell("mc ready new && mc mb new/more && mc anonymous set download new/more && mc find new/photos --tags k=v")
         self.assertIn("public/a.jpg", done.stdout, done)
