@@ -21,10 +21,12 @@ def stored(path):
 def test_three_people_edit_undo_and_lose_a_laptop():
     with office():
         anna = Laptop("anna")
-        for name in ("carl", "dora", "emil"):
+        for name in ("carl", "dora", "emil", "Eva.Ott@example.com"):
             add_user(name)
         run("minfs mkdir /private")
         set_up_samba()
+        add_user("Eva.Ott.example.com")
+        assert "belongs to the user Eva.Ott@example.com" in run("minfs samba Eva.Ott.example.com", 2)
         anna("umask 077; mkdir projects/offers; echo anna >projects/offers/offer.txt; sync projects")
         written = time.time()
 
@@ -58,8 +60,8 @@ def test_three_people_edit_undo_and_lose_a_laptop():
         anna(f"minfs restore {OFFER}")
         assert stored(OFFER) == "anna\n"
         anna("chmod 444 projects/offers/offer.txt")
-        smb("carl", f"put spoilt {OFFER.upper()}")
-        assert json.loads(run(f"minfs --json log {OFFER}"))["versions"][-1]["author"] == "carl"
+        smb("Eva_Ott_example_com", f"put spoilt {OFFER.upper()}")
+        assert json.loads(run(f"minfs --json log {OFFER}"))["versions"][-1]["author"] == "Eva.Ott@example.com"
         anna(f"minfs restore {OFFER}")
         assert stored(OFFER) == "anna\n"
 
@@ -69,6 +71,8 @@ def test_three_people_edit_undo_and_lose_a_laptop():
         assert {it.name: it.read_text() for it in Path("old").iterdir()} == dict.fromkeys(["a", "b\uefe4", "c", "d"], "anna\n")
         anna("rm projects/old/b*")
         assert not smb_works("carl", "get projects/old/b\uefe4 gone")
+        smb("carl", "deltree projects/old")
+        assert not works("minfs stat /projects/old")
 
         assert "smbpasswd" not in set_up_samba()
         run("minfs user delete carl")

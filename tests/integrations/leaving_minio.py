@@ -45,6 +45,14 @@ class FromMinio(imports.ImportCases, unittest.TestCase):
         self.assertIn(f"would open the bucket {bucket}", subprocess.run(**arguments, cwd=home).stdout)
         self.assertNotIn(": read", (home / "minfs-users.yaml").read_text())
 
+    def test_a_limit_on_origins_is_not_lifted(self):
+        self.old, self.url = peers.minio(MINIO_API_CORS_ALLOW_ORIGIN="https://app.example")
+        bucket = self.bucket()
+        self.assertIn("cors_allow_origin", self.imported(bucket, failures=1)["failed"][0]["reason"])
+        self.assertNotIn("Access-Control-Allow-Origin", send("GET", f"{self.site.endpoint}/{bucket}", {"Origin": "https://other.example"})[1])
+        self.new.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": [{"AllowedMethods": ["GET"], "AllowedOrigins": ["https://app.example"]}]})
+        self.imported(bucket)
+
     def test_the_old_version_ids_work(self):
         for has_lock in (False, True):
             bucket = self.bucket(versioning=True, ObjectLockEnabledForBucket=has_lock)

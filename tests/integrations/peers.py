@@ -41,12 +41,12 @@ def serve(url, command, **environment):
     return s3, url
 
 
-def minio():
+def minio(**settings):
     address = f"{own_host()}:9100"
     subprocess.run(["ip", "address", "add", address.split(":")[0], "dev", "lo"], check=True)
     quiet = dict.fromkeys(["MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"], "off")
     command = ["minio", "server", "--address", address, "data"]
-    return serve(f"http://{address}", command, MINIO_ROOT_USER=servers.KEY[0], MINIO_ROOT_PASSWORD=servers.KEY[1], **quiet)
+    return serve(f"http://{address}", command, MINIO_ROOT_USER=servers.KEY[0], MINIO_ROOT_PASSWORD=servers.KEY[1], **quiet | settings)
 
 
 def seaweedfs():

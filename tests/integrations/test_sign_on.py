@@ -64,7 +64,7 @@ class OneServer(unittest.TestCase):
         page = browser.post(f"{self.site.url}share?path=/shared/a", form | {"for": "7d"}).text
         link = self.site.url + html.unescape(re.search(r'href="(.*?)" id="link"', page)[1])
         key = re.search(r"(SSK\w{30,}).*?\b([0-9a-f]{40})\b", browser.post(f"{self.site.url}keys?user={user}&change=add-key", form).text, re.S).groups()
-        clients = [self.s3(**person), client("s3", self.site.endpoint, key)]
+        clients, self.console_key = [self.s3(**person), client("s3", self.site.endpoint, key)], key
         return lambda: {
             *(code_of(it.get_object, Bucket="shared", Key="a") is None for it in clients),
             requests.get(link).ok,
@@ -102,10 +102,17 @@ class OneServer(unittest.TestCase):
         self.assertEqual(outcomes(), {False})
         self.assertNotIn(b"SSK", self.site.minfs("user", "keys", "ops"))
 
+    def test_a_key_from_the_console_is_deleted_by_the_id_that_its_owner_has(self):
+        self.site.put("/shared/a", "text")
+        outcomes = self.doors(ANNA)
+        self.site.minfs("user", "key", "corp.anna", "--delete", self.console_key[0])
+        servers.until("only that key ends", lambda: outcomes() == {True, False})
+
     def test_a_deletion_ends_everybody_who_is_shown_under_that_name(self):
         self.site.add_user("ops", "read /shared")
-        clients = [self.s3(**ANNA), self.s3(**ANNA | {"sub": "2", "groups": ["operators"]})]
-        self.site.minfs("user", "delete", "corp.anna")
+        person = ANNA | {"preferred_username": "Jörg O'Neil"}
+        clients = [self.s3(**person), self.s3(**person | {"sub": "2", "groups": ["operators"]})]
+        self.site.minfs("user", "delete", "corp.Jörg O'Neil")
         self.assertNotIn(None, [code_of(it.list_objects, Bucket="shared") for it in clients])
 
     def test_a_renamed_person_is_deleted_by_either_name(self):

@@ -41,6 +41,7 @@ use tokio::sync::OnceCell;
 
 pub use self::browser::{Attempt, VIEW};
 use self::claims::Proof;
+pub use self::names::valid_user_name;
 use self::provider::Provider;
 
 /// For how long a link that a person has made in the console can outlive her session.

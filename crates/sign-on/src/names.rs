@@ -29,7 +29,7 @@ impl Provider {
     }
 
     pub(crate) fn name_by_subject(&self, claims: &Claims) -> String {
-        usable(&self.name, self.subject(claims))
+        valid_user_name(&format!("{}.{}", self.name, self.subject(claims)))
     }
 
     /// Returns the prefix of the user names of this provider's people.
@@ -50,18 +50,17 @@ impl Provider {
             None => return Err(denied("the token lacks it")),
         };
         match is_trusted(claims, name) {
-            true => Ok(usable(&self.name, &own)),
+            true => Ok(valid_user_name(&format!("{}.{own}", self.name))),
             false => Err(denied("the address is not verified")),
         }
     }
 }
 
-/// Returns `PROVIDER.OWN` if that is a valid user name. Otherwise replaces invalid characters with dashes, truncates
-/// the name, and appends a hash to keep it unique.
-fn usable(provider: &str, own: &str) -> String {
-    let name = format!("{provider}.{own}");
-    if check_user_name(&name).is_ok() {
-        return name;
+/// Returns `name`, which has the form `PROVIDER.PERSON`, if it is a valid user name. Otherwise replaces invalid
+/// characters with dashes, truncates the name, and appends a hash to keep it unique.
+pub fn valid_user_name(name: &str) -> String {
+    if check_user_name(name).is_ok() {
+        return name.to_owned();
     }
     let hash = digest(&SHA256, name.as_bytes());
     let end = String::from_iter(hash.as_ref()[..8].iter().map(|byte| format!("{byte:02x}")));

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand, ValueEnum};
+use minfs_client::keys::TemporaryKey;
 use minfs_client::proto::address::HostPort;
 use minfs_client::proto::admin::user_change::Change;
 use minfs_client::proto::admin::{self, Entrance, Grant, NewUser, User};
@@ -220,9 +221,12 @@ pub(crate) enum Right {
 /// Runs a subcommand of `minfs user`.
 pub(crate) async fn run(client: &Client, out: &mut Output, command: UserCommand) -> Result<Exit, Failure> {
     let (name, change) = match command {
-        UserCommand::Keys { name } => return keys(client, out, &name).await,
-        UserCommand::Label { name, id, label } => (name, Change::LabelKey(admin::KeyLabel { id, label })),
-        UserCommand::Show { name } => return super::user_rights::show(client, out, &name).await,
+        UserCommand::Keys { name } => return keys(client, out, &stored_name(name)).await,
+        UserCommand::Label { name, id, label } => {
+            let id = stored_id(id);
+            (name, Change::LabelKey(admin::KeyLabel { id, label }))
+        }
+        UserCommand::Show { name } => return super::user_rights::show(client, out, &stored_name(name)).await,
         UserCommand::List => return list(client, out).await,
         UserCommand::Invite {
             to,
@@ -249,7 +253,7 @@ pub(crate) async fn run(client: &Client, out: &mut Output, command: UserCommand)
             delete: Some(id),
             name,
             ..
-        } => (name, Change::DeleteKey(id)),
+        } => (name, Change::DeleteKey(stored_id(id))),
         UserCommand::Add { uid, groups, name } => (name, Change::Add(NewUser { uid, groups })),
         UserCommand::Delete { name } => (name, Change::Delete(true)),
         UserCommand::Revoke { name, path } => (name, Change::Revoke(path)),
@@ -273,9 +277,27 @@ pub(crate) async fn run(client: &Client, out: &mut Output, command: UserCommand)
             (name, Change::Grant(Grant { path, right }))
         }
     };
+    // A new user gets exactly the name that was typed, or an error.
+    let is_new = matches!(change, Change::Add(_));
+    let name = if is_new { name } else { stored_name(name) };
     client.change_user(&name, change).await?;
     out.if_json(&json!({"user": name}));
     Ok(Exit::Ok)
+}
+
+/// Returns the name of the user for `name`, which may be a person's name as her provider spells it: `corp.Jörg`.
+fn stored_name(name: String) -> String {
+    if name.contains('.') {
+        minfs_sign_on::valid_user_name(&name)
+    } else {
+        name
+    }
+}
+
+/// Returns the id under which a key is stored. A person who makes a key in the console gets a longer id.
+fn stored_id(id: String) -> String {
+    let lasting = TemporaryKey::parse(&id).filter(|key| key.is_lasting);
+    lasting.map(|key| key.origin.to_owned()).unwrap_or(id)
 }
 
 async fn key(client: &Client, out: &mut Output, to: &NewSecret, name: &str) -> Result<Exit, Failure> {

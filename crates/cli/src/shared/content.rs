@@ -15,8 +15,8 @@ use minfs_client::files::{
 use super::failure::{Exit, Failure, local_failure};
 use super::output::Output;
 
-/// The note that is printed after downloading a file for which the cluster has no checksum.
-pub(crate) const UNVERIFIED: &str = "the cluster has no MD5 of this file: only its length was verified";
+/// The note that is printed after downloading a file that has no checksum of its whole content.
+pub(crate) const UNVERIFIED: &str = "the cluster has no MD5 of this file: it was verified block by block";
 
 pub(crate) fn files(client: &Client, jobs: usize) -> Files {
     let options = TransferOptions {

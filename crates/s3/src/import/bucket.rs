@@ -66,6 +66,8 @@ pub(super) struct Kind {
     pub(super) versioning: Option<bool>,
     /// Whether MinIO keeps no versions of some keys.
     excludes_keys: bool,
+    /// Whether MinIO's setting `cors_allow_origin` admits only some origins.
+    limits_origins: bool,
     pub(super) lock: Option<BucketLock>,
 }
 
@@ -77,15 +79,15 @@ impl Kind {
             status: Option<String>,
         }
         let address = Address::of_bucket(bucket);
+        // This fails for a missing bucket on every server.
+        let listing = address.with("list-type", "2").with("max-keys", "1");
+        source.text(&listing).await?;
         let mut kind = Kind {
             versioning: None,
             excludes_keys: false,
+            limits_origins: source.is_minio() && source.limits_origins(&listing).await?,
             lock: None,
         };
-        // This fails for a missing bucket on every server.
-        source
-            .text(&address.with("list-type", "2").with("max-keys", "1"))
-            .await?;
         if let Some(xml) = source.setting(&address, "versioning").await? {
             let status = parse::<Versioning>(&xml)?
                 .status
@@ -366,12 +368,10 @@ pub(super) async fn begin(run: &Run, kind: &Kind) -> Result<()> {
         buckets::set_object_lock(session, bucket, BucketLock::default()).await?;
     }
     if run.source.is_minio() {
-        apply(
-            run,
-            "like_minio",
-            Ok(Setting::Access("like_minio", json!(Quirk::ALL))),
-        )
-        .await?;
+        let mut quirks = Vec::from(Quirk::ALL);
+        quirks.retain(|quirk| *quirk != Quirk::AllowAnyOrigin || !kind.limits_origins);
+        let setting = Setting::Access("like_minio", json!(quirks));
+        apply(run, "like_minio", Ok(setting)).await?;
     }
     let policy = match policy(run).await {
         Ok(policy) => policy,
@@ -424,6 +424,11 @@ pub(super) async fn finish(run: &Run, kind: &Kind) -> Result<()> {
             ImportError::refused(why),
         )
         .await?;
+    }
+    if kind.limits_origins && !stored.extended.contains_key(CORS) {
+        let why = "MinIO admits only some origins (cors_allow_origin), and MinFS admits none: give the bucket CORS rules";
+        run.fail(format!("{bucket}: CORS origins"), ImportError::refused(why))
+            .await?;
     }
     for (name, element, advice) in LEFT_BEHIND {
         let is_made_up_for = name == "encryption" && stored.encryption_required

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use http::HeaderMap;
+use http::header::{ACCESS_CONTROL_ALLOW_ORIGIN, ORIGIN, VARY};
+use http::{HeaderMap, HeaderValue};
 use minfs_backup::remote::Remote;
 use minfs_client::proto::object_keys::NULL;
 use percent_encoding::utf8_percent_encode;
@@ -107,6 +108,14 @@ impl Source {
             }
         }
         Err(ImportError::refused("the source's answer keeps breaking off"))
+    }
+
+    /// Returns whether the source handles CORS, but does not let pages of every origin read `address`.
+    pub(super) async fn limits_origins(&self, address: &Address) -> Result<bool> {
+        let origin = HeaderMap::from_iter([(ORIGIN, HeaderValue::from_static("https://stranger.invalid"))]);
+        let (head, _) = self.remote.get(address.as_str(), &origin).await?.into_parts();
+        let has_cors = head.headers.get_all(VARY).iter().any(|name| name == "Origin");
+        Ok(has_cors && !head.headers.contains_key(ACCESS_CONTROL_ALLOW_ORIGIN))
     }
 
     /// Returns a subresource such as `policy`, or `None` if it is not set, or the server does not have the feature.

@@ -52,7 +52,7 @@ pub(super) struct Report {
     seconds: f64,
     bytes_per_second: f64,
     under_replicated_blocks: u64,
-    /// The number of downloaded files that have no checksum, so that only their length was verified.
+    /// The number of downloaded files that have no checksum of their whole content.
     unverified_files: u64,
     already_there: u64,
     skipped: Skipped,

@@ -4,7 +4,7 @@
 //!
 //! Invariant: the command can be repeated. It keeps every token that still works, and starts no other program.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -44,19 +44,30 @@ pub(crate) struct Samba {
     users: Vec<String>,
 }
 
-/// Returns why `user` cannot have a drive, if there is a reason.
-fn obstacle(user: &User) -> Option<&'static str> {
-    let name = &user.name;
-    let is_plain = |c: char| matches!(c, 'a'..='z' | '0'..='9' | '_' | '-');
-    if is_person(user) {
-        Some("a token would outlive this person's account at the provider of single sign-on")
-    } else if name == "root" {
-        Some("the Linux account of that name could reach everybody's files")
-    } else if name.len() > 31 || !name.chars().all(is_plain) || name.starts_with(|c: char| c.is_ascii_digit())
-    {
-        Some("a Linux account needs a name of up to 31 small letters, digits, _ and -, and no digit first")
+/// Returns the name of the Linux account and the Samba account of the user `name`. systemd creates only accounts with up
+/// to 31 letters, digits, `_` and `-`, and no digit first. Samba ignores case.
+fn account_of(name: &str) -> String {
+    let has_digit_first = name.starts_with(|c: char| c.is_ascii_digit());
+    let plain = name.to_ascii_lowercase().replace(['.', '@'], "_");
+    let mut account = if has_digit_first {
+        format!("_{plain}")
     } else {
-        None
+        plain
+    };
+    account.truncate(31);
+    account
+}
+
+/// Returns why `user` cannot have a drive, if there is a reason. `holder` is the user who has her account.
+fn obstacle(user: &User, holder: Option<&str>) -> Option<String> {
+    let account = account_of(&user.name);
+    if is_person(user) {
+        Some("a token would outlive this person's account at the provider of single sign-on".to_owned())
+    } else if account == "root" {
+        Some("the Linux account of that name could reach everybody's files".to_owned())
+    } else {
+        let other = holder.filter(|holder| *holder != user.name)?;
+        Some(format!("the Linux account {account} belongs to the user {other}"))
     }
 }
 
@@ -74,12 +85,13 @@ impl Samba {
         // This needs the right to administer. Anybody else sees no other users, and would take them for deleted.
         client.upkeep().await?;
         let users = client.users().await?;
-        let wanted = self.wanted(&users, out)?;
+        let user_names = self.wanted(&users, out)?;
+        let wanted = BTreeSet::from_iter(user_names.keys().cloned());
         let smb_conf = self.read_smb_conf()?;
         let (mut served, invalid): (BTreeSet<_>, BTreeSet<_>) = self
             .configured()?
             .into_iter()
-            .partition(|name| self.has_valid_token(name, &users));
+            .partition(|account| self.holder(account, &users).is_some());
         // The running mount of an ended user would pick up a new token, and serve whoever knows the old password.
         let mounted = fs::read_to_string(self.local("/proc/self/mounts")).unwrap_or_default();
         let mut ended = &wanted - &served;
@@ -93,9 +105,9 @@ impl Samba {
             return Err(Error::FailedPrecondition(why.to_owned()).into());
         }
         self.write_share(&served, &smb_conf)?;
-        for name in &served {
-            self.write_profile(client, settings, name, added.contains(name))
-                .await?;
+        for account in &served {
+            let new_user = user_names.get(account).filter(|_| added.contains(account));
+            self.write_profile(client, settings, account, new_user).await?;
         }
         for name in &invalid {
             let file = self.local(profile_of(name));
@@ -104,7 +116,8 @@ impl Samba {
         }
         let mut commands = next_commands(&served, &added, &ended);
         if !postponed.is_empty() {
-            commands.push(format!("minfs samba {}", Vec::from_iter(postponed).join(" ")));
+            let names = Vec::from_iter(postponed.iter().map(|account| user_names[account].as_str()));
+            commands.push(format!("minfs samba {}", names.join(" ")));
         }
         let document = json!({"users": served, "added": added, "removed": ended, "commands": commands});
         let names = Vec::from_iter(served).join(", ");
@@ -118,8 +131,8 @@ impl Samba {
         Ok(Exit::Ok)
     }
 
-    /// Returns the names of the users that the command line asks for.
-    fn wanted(&self, users: &[User], out: &Output) -> Result<BTreeSet<String>, Failure> {
+    /// Returns the names of the users that the command line asks for, by their accounts.
+    fn wanted(&self, users: &[User], out: &Output) -> Result<BTreeMap<String, String>, Failure> {
         if let Some(name) = self
             .users
             .iter()
@@ -127,15 +140,27 @@ impl Samba {
         {
             return Err(Error::NotFound(format!("there is no user {name}")).into());
         }
-        let mut wanted = BTreeSet::new();
+        let mut wanted = BTreeMap::new();
         for user in users {
             let is_named = self.users.contains(&user.name);
             let is_default = self.users.is_empty() && user.name != ADMINISTRATOR && !user.grants.is_empty();
-            match obstacle(user).map(|why| format!("{} gets no drive: {why}", user.name)) {
+            if !is_named && !is_default {
+                continue;
+            }
+            let (name, account) = (&user.name, account_of(&user.name));
+            // An account stays with its user. A new one goes to the user of exactly that name, or else to the first.
+            let namesake = users.iter().map(|it| &it.name).find(|name| **name == account);
+            let claimant = namesake.or(wanted.get(&account)).map(String::as_str);
+            let holder = self.holder(&account, users).or(claimant);
+            match obstacle(user, holder).map(|why| format!("{name} gets no drive: {why}")) {
                 Some(why) if is_named => return Err(Failure::Usage(why)),
-                Some(why) if is_default => out.remark(printable(&why)),
-                None if is_named || is_default => wanted.extend([user.name.clone()]),
-                Some(_) | None => {}
+                Some(why) => out.remark(printable(&why)),
+                None => {
+                    if !name.eq_ignore_ascii_case(&account) {
+                        out.remark(format!("{name} signs in to the drive as {account}"));
+                    }
+                    wanted.insert(account, name.clone());
+                }
             }
         }
         Ok(wanted)
@@ -165,7 +190,7 @@ impl Samba {
         }
     }
 
-    /// Returns the users for which an earlier run has written a profile.
+    /// Returns the accounts for which an earlier run has written a profile.
     fn configured(&self) -> Result<Vec<String>, Failure> {
         let dir = self.local(PROFILES);
         let entries =
@@ -181,22 +206,22 @@ impl Samba {
         Token::from_file(&self.local(secrets_of(&profile_of(name)).join(TOKEN))).ok()
     }
 
-    fn has_valid_token(&self, name: &str, users: &[User]) -> bool {
-        let mut keys = users
-            .iter()
-            .filter(|user| user.name == name)
-            .flat_map(|user| &user.keys);
-        self.token_of(name)
-            .is_some_and(|token| keys.any(|key| key.id == token.key()))
+    /// Returns the name of the user whose valid token `account` has.
+    fn holder<'u>(&self, account: &str, users: &'u [User]) -> Option<&'u str> {
+        let token = self.token_of(account)?;
+        let has_key = |user: &&User| user.keys.iter().any(|key| key.id == token.key());
+        let user = users.iter().find(has_key)?;
+        (account_of(&user.name) == account).then_some(&user.name)
     }
 
-    /// Writes the profile with which the mount of `name` connects. It gets none of the administrator's credentials.
+    /// Writes the profile with which the mount of `account` connects. It gets none of the administrator's credentials.
+    /// With `new_user`, the account gets a new token of that user.
     async fn write_profile(
         &self,
         client: &Client,
         settings: &Profile,
-        name: &str,
-        is_new: bool,
+        account: &str,
+        new_user: Option<&String>,
     ) -> Result<(), Failure> {
         let has_tls = client.options().tls.mode() != Mode::Off;
         let entrance = if has_tls {
@@ -204,15 +229,17 @@ impl Samba {
         } else {
             Entrance::default()
         };
-        let token = match self.token_of(name).filter(|_| !is_new) {
-            Some(token) => token,
-            None => {
+        let dir = secrets_of(&profile_of(account));
+        let token = match new_user {
+            Some(name) => {
                 let (token, key) = client.add_token(name).await?;
                 client.label_new_key(name, &key, "Samba").await?;
                 token
             }
+            None => self
+                .token_of(account)
+                .ok_or_else(|| local_failure(&dir, io::ErrorKind::NotFound.into()))?,
         };
-        let dir = secrets_of(&profile_of(name));
         store(&self.local(&dir), &token, &entrance).map_err(|error| local_failure(&dir, error))?;
         let profile = Profile {
             server: settings
@@ -224,7 +251,7 @@ impl Samba {
             security_dir: has_tls.then_some(dir),
             ..Profile::default()
         };
-        self.write(profile_of(name), profile.text()?)
+        self.write(profile_of(account), profile.text()?)
     }
 
     /// Writes the files that all users share. `smb_conf` is the text of Samba's own configuration.
