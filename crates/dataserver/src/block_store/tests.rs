@@ -22,6 +22,13 @@ fn open_with(dir: &TempDir, reserve: u64) -> BlockStore {
     BlockStore::open_with(dir.path(), Some(reserve), 0, Some(1 << 20)).unwrap()
 }
 
+/// Opens a store in a temporary directory.
+pub(super) fn temporary(open: fn(&TempDir) -> BlockStore) -> (TempDir, BlockStore) {
+    let dir = TempDir::new().unwrap();
+    let store = open(&dir);
+    (dir, store)
+}
+
 /// Runs a future of a store.
 pub fn wait<T>(future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().build();
@@ -68,8 +75,7 @@ pub fn bytes(length: usize, seed: u8) -> Vec<u8> {
 
 #[test]
 fn written_data_are_read_back() {
-    let dir = TempDir::new().unwrap();
-    let store = open(&dir);
+    let (dir, store) = temporary(open);
     let sizes = [0, 1, CHUNK - 1, CHUNK, CHUNK + 1, 4 << 20];
     for (id, size) in (1..).zip(sizes) {
         put(&store, id, &bytes(size, 0));
@@ -97,8 +103,7 @@ proptest! {
         pieces in prop::collection::vec(prop::collection::vec(0_usize..90_000, 0..4), 0..5),
         limit in 1_usize..300_000,
     ) {
-        let dir = TempDir::new().unwrap();
-        let store = open(&dir);
+        let (_dir, store) = temporary(open);
         let mut writer = store.write(BlockId(9), 0).unwrap();
         let mut expected = Vec::new();
         for batch in pieces {
@@ -123,8 +128,7 @@ proptest! {
     /// With one wrong bit anywhere in the file, the damaged chunk is never returned.
     #[test]
     fn a_wrong_byte_is_never_served(size in 1_usize..200_000, at in any::<prop::sample::Index>(), bit in 0_u8..8) {
-        let dir = TempDir::new().unwrap();
-        let store = open(&dir);
+        let (dir, store) = temporary(open);
         put(&store, 5, &bytes(size, 1));
         let path = file(&dir, 5);
         let mut content = fs::read(&path).unwrap();
@@ -138,8 +142,7 @@ proptest! {
 
 #[test]
 fn every_byte_of_the_footer_is_verified() {
-    let dir = TempDir::new().unwrap();
-    let store = open(&dir);
+    let (dir, store) = temporary(open);
     let data = bytes(CHUNK + 10, 3);
     put(&store, 5, &data);
     let whole = fs::read(file(&dir, 5)).unwrap();
@@ -161,8 +164,7 @@ fn every_byte_of_the_footer_is_verified() {
 
 #[test]
 fn a_file_of_another_size_is_damaged() {
-    let dir = TempDir::new().unwrap();
-    let store = open(&dir);
+    let (dir, store) = temporary(open);
     let data = bytes(100_000, 0);
     put(&store, 5, &data);
     let whole = fs::read(file(&dir, 5)).unwrap();
@@ -189,8 +191,7 @@ fn a_file_of_another_size_is_damaged() {
 
 #[test]
 fn a_block_under_another_name_is_damaged() {
-    let dir = TempDir::new().unwrap();
-    let store = open(&dir);
+    let (dir, store) = temporary(open);
     put(&store, 5, b"five");
     put(&store, 6, b"six");
     fs::copy(file(&dir, 5), file(&dir, 6)).unwrap();
@@ -201,8 +202,7 @@ fn a_block_under_another_name_is_damaged() {
 
 #[test]
 fn damaged_blocks_are_known_after_a_restart() {
-    let dir = TempDir::new().unwrap();
-    let store = open(&dir);
+    let (dir, store) = temporary(open);
     for id in 1..=4 {
         put(&store, id, &bytes(10, id as u8));
     }
@@ -228,8 +228,7 @@ fn damaged_blocks_are_known_after_a_restart() {
 
 #[test]
 fn a_start_removes_a_damaged_file_that_was_replaced() {
-    let dir = TempDir::new().unwrap();
-    let store = open(&dir);
+    let (dir, store) = temporary(open);
     put(&store, 5, b"good");
     store.close();
     let damaged = file(&dir, 5).with_extension("corrupt");
@@ -242,8 +241,7 @@ fn a_start_removes_a_damaged_file_that_was_replaced() {
 
 #[test]
 fn an_unfinished_write_leaves_no_file() {
-    let dir = TempDir::new().unwrap();
-    let store = open(&dir);
+    let (dir, store) = temporary(open);
     put(&store, 5, b"old");
     let writer = store.write(BlockId(5), 10).unwrap();
     let writer = wait(writer.append(vec![Bytes::from_static(b"new")])).unwrap();
@@ -263,8 +261,7 @@ fn an_unfinished_write_leaves_no_file() {
 
 #[test]
 fn a_block_is_replaced_in_one_step() {
-    let dir = TempDir::new().unwrap();
-    let store = open(&dir);
+    let (_dir, store) = temporary(open);
     let (old, new) = (bytes(300_000, 1), bytes(200_000, 2));
     put(&store, 5, &old);
     let mut early = store.read(BlockId(5)).unwrap();
@@ -281,8 +278,7 @@ fn a_block_is_replaced_in_one_step() {
 
 #[test]
 fn concurrent_writes_of_one_block_do_not_mix() {
-    let dir = TempDir::new().unwrap();
-    let store = open(&dir);
+    let (dir, store) = temporary(open);
     std::thread::scope(|scope| {
         for seed in 0..8 {
             let store = &store;
@@ -308,8 +304,7 @@ fn concurrent_writes_of_one_block_do_not_mix() {
 
 #[test]
 fn a_new_block_is_not_quarantined_for_the_damage_of_the_old_one() {
-    let dir = TempDir::new().unwrap();
-    let store = open(&dir);
+    let (dir, store) = temporary(open);
     put(&store, 5, &bytes(300_000, 1));
     let mut content = fs::read(file(&dir, 5)).unwrap();
     content[200_000] ^= 1;
@@ -323,8 +318,7 @@ fn a_new_block_is_not_quarantined_for_the_damage_of_the_old_one() {
 
 #[test]
 fn a_rescan_finds_external_changes() {
-    let dir = TempDir::new().unwrap();
-    let store = open(&dir);
+    let (dir, store) = temporary(open);
     for id in 1..=6 {
         put(&store, id << 8, &bytes(1000, id as u8));
     }
@@ -388,8 +382,7 @@ fn a_rescan_does_not_count_a_block_that_is_being_published() {
 
 #[test]
 fn the_first_rescan_after_a_start_reads_the_footers() {
-    let dir = TempDir::new().unwrap();
-    let store = open(&dir);
+    let (dir, store) = temporary(open);
     for id in 1..=3 {
         put(&store, id, &bytes(100_000, 0));
     }
@@ -407,8 +400,7 @@ fn the_first_rescan_after_a_start_reads_the_footers() {
 
 #[test]
 fn reading_a_removed_file_updates_the_index() {
-    let dir = TempDir::new().unwrap();
-    let store = open(&dir);
+    let (dir, store) = temporary(open);
     put(&store, 5, b"five");
     let mut changes = store.changes();
     changes.borrow_and_update();
@@ -420,8 +412,7 @@ fn reading_a_removed_file_updates_the_index() {
 
 #[test]
 fn only_changes_of_the_inventory_are_notified() {
-    let dir = TempDir::new().unwrap();
-    let store = open(&dir);
+    let (_dir, store) = temporary(open);
     let mut changes = store.changes();
     let mut changed = || {
         let changed = changes.has_changed().unwrap();
@@ -450,8 +441,7 @@ fn a_nearly_full_disk_refuses_writes() {
 
 #[test]
 fn a_block_of_unknown_size_is_refused_before_it_fills_the_disk() {
-    let dir = TempDir::new().unwrap();
-    let mut store = open(&dir);
+    let (dir, mut store) = temporary(open);
     Arc::get_mut(&mut store.inner).unwrap().measure = |dir, _| {
         let files = fs::read_dir(dir.join("tmp"))?;
         let used: u64 = files.map(|file| file.unwrap().metadata().unwrap().len()).sum();
@@ -473,8 +463,7 @@ fn a_block_of_unknown_size_is_refused_before_it_fills_the_disk() {
 
 #[test]
 fn only_one_process_can_open_the_directory() {
-    let dir = TempDir::new().unwrap();
-    let store = open(&dir);
+    let (dir, store) = temporary(open);
     let error = BlockStore::open(dir.path(), None).unwrap_err().to_string();
     let expected = format!(
         "data directory {} is in use by process {}",
@@ -497,8 +486,7 @@ fn only_one_process_can_open_the_directory() {
 
 #[test]
 fn next_after_visits_all_good_blocks() {
-    let dir = TempDir::new().unwrap();
-    let store = open(&dir);
+    let (dir, store) = temporary(open);
     for id in [3, 7, 70_000] {
         put(&store, id, b"x");
     }
@@ -512,8 +500,7 @@ fn next_after_visits_all_good_blocks() {
 
 #[tokio::test]
 async fn blocks_are_stored_together() {
-    let dir = TempDir::new().unwrap();
-    let store = open(&dir);
+    let (_dir, store) = temporary(open);
     let sizes = [0, 1, CHUNK + 1, 3 << 20];
     let blocks = (1..).zip(sizes).map(|(id, size)| {
         let data = Bytes::from(bytes(size, id as u8));

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use tempfile::TempDir;
 
-use super::super::tests::{bytes, get, inventory, put, wait};
+use super::super::tests::{bytes, get, inventory, put, temporary, wait};
 use super::super::{BlockStore, ReadError};
 use super::*;
 
@@ -88,8 +88,7 @@ fn flip(path: &Path, at: usize) {
 
 #[test]
 fn blocks_that_are_put_together_share_a_flush() {
-    let dir = TempDir::new().unwrap();
-    let store = open(&dir);
+    let (dir, store) = temporary(open);
     let blocks = (1..=5).map(|id| (BlockId(id), vec![bytes(1000, id as u8).into()]));
     assert!(
         wait(store.put_unchecked(blocks.collect()))
@@ -131,8 +130,7 @@ fn records_of_an_earlier_pack_in_the_same_space_do_not_count() {
 
 #[test]
 fn a_damaged_record_does_not_hide_later_ones() {
-    let dir = TempDir::new().unwrap();
-    let store = open(&dir);
+    let (dir, store) = temporary(open);
     for id in 1..=4 {
         put(&store, id, &bytes(1000, id as u8));
     }
@@ -155,8 +153,7 @@ fn a_damaged_record_does_not_hide_later_ones() {
 
 #[test]
 fn a_torn_record_does_not_replace_the_block_after_a_second_crash() {
-    let dir = TempDir::new().unwrap();
-    let store = open(&dir);
+    let (dir, store) = temporary(open);
     put(&store, 1, b"acknowledged");
     let group = [1, 2].map(|id| (BlockId(id), vec![bytes(1000, 1).into()]));
     wait(store.put_unchecked(group.to_vec()));
@@ -172,8 +169,7 @@ fn a_torn_record_does_not_replace_the_block_after_a_second_crash() {
 
 #[test]
 fn after_a_failed_flush_a_new_pack_goes_on() {
-    let dir = TempDir::new().unwrap();
-    let store = open(&dir);
+    let (dir, store) = temporary(open);
     put(&store, 1, b"one");
     put(&store, 2, b"two");
     let failing = || {
@@ -203,8 +199,7 @@ fn after_a_failed_flush_a_new_pack_goes_on() {
 
 #[test]
 fn a_full_disk_can_be_emptied() {
-    let dir = TempDir::new().unwrap();
-    let store = open(&dir);
+    let (dir, store) = temporary(open);
     for id in 1..=20 {
         put(&store, id, &bytes(1000, id as u8));
     }
@@ -233,8 +228,7 @@ fn a_full_disk_can_be_emptied() {
 
 #[test]
 fn a_damaged_block_is_known_until_it_is_replaced_or_deleted() {
-    let dir = TempDir::new().unwrap();
-    let store = open(&dir);
+    let (dir, store) = temporary(open);
     for id in 1..=4 {
         put(&store, id, &bytes(1000, id as u8));
     }
@@ -262,8 +256,7 @@ fn a_damaged_block_is_known_until_it_is_replaced_or_deleted() {
 
 #[test]
 fn compaction_keeps_blocks_readers_and_needed_tombstones() {
-    let dir = TempDir::new().unwrap();
-    let store = open(&dir);
+    let (dir, store) = temporary(open);
     for id in 1..=35 {
         put(&store, id, &bytes(1000, id as u8));
     }
@@ -319,8 +312,7 @@ fn compaction_keeps_blocks_readers_and_needed_tombstones() {
 
 #[test]
 fn a_crash_during_a_compaction_brings_no_deleted_block_back() {
-    let dir = TempDir::new().unwrap();
-    let store = open(&dir);
+    let (dir, store) = temporary(open);
     for id in 1..=12 {
         put(&store, id, &bytes(1000, id as u8));
     }
@@ -357,8 +349,7 @@ fn a_crash_during_a_compaction_brings_no_deleted_block_back() {
 
 #[test]
 fn a_removed_or_truncated_pack_is_noticed() {
-    let dir = TempDir::new().unwrap();
-    let store = open(&dir);
+    let (dir, store) = temporary(open);
     for id in 1..=20 {
         put(&store, id, &bytes(1000, id as u8));
     }
@@ -379,8 +370,7 @@ fn a_removed_or_truncated_pack_is_noticed() {
 
 #[test]
 fn the_release_before_can_use_the_directory_only_after_unpacking() {
-    let dir = TempDir::new().unwrap();
-    let store = open(&dir);
+    let (dir, store) = temporary(open);
     // At a start, releases up to 0.2.0 call this for everything in `tmp`, and end if it fails.
     let excluded = || {
         let mut entries = fs::read_dir(dir.path().join("tmp")).unwrap();
@@ -418,8 +408,7 @@ proptest! {
         bit in 0_u8..8,
         when in 0..3,
     ) {
-        let dir = TempDir::new().unwrap();
-        let store = open(&dir);
+        let (dir, store) = temporary(open);
         for (id, size) in (1..).zip(&sizes) {
             put(&store, id, &bytes(*size, id as u8));
         }

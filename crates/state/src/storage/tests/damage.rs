@@ -69,8 +69,7 @@ fn a_damaged_state_is_rebuilt_at_the_next_start() {
     ];
     for (what, damage) in damages {
         for clean in [false, true] {
-            let dir = tempfile::tempdir().unwrap();
-            let storage = filled(dir.path());
+            let (dir, storage) = temporary(filled);
             let data = data_of(&storage);
             match clean {
                 true => storage.close().unwrap(),
@@ -84,8 +83,7 @@ fn a_damaged_state_is_rebuilt_at_the_next_start() {
 
 #[test]
 fn without_verification_a_damaged_state_is_opened_but_has_no_snapshot() {
-    let dir = tempfile::tempdir().unwrap();
-    let storage = filled(dir.path());
+    let (dir, storage) = temporary(filled);
     let data = data_of(&storage);
     storage.close().unwrap();
     edit(&data, |bytes| {
@@ -145,8 +143,7 @@ fn a_large_state_that_was_closed_is_verified_while_in_use() {
 
 #[test]
 fn a_large_damaged_state_is_found_while_in_use_and_rebuilt_at_the_next_start() {
-    let dir = tempfile::tempdir().unwrap();
-    let storage = filled(dir.path());
+    let (dir, storage) = temporary(filled);
     let data = data_of(&storage);
     storage.close().unwrap();
     let flip = |bytes: &mut Vec<u8>| {
@@ -170,8 +167,7 @@ fn a_large_damaged_state_is_found_while_in_use_and_rebuilt_at_the_next_start() {
 
 #[test]
 fn a_damaged_state_is_kept_while_its_snapshot_is_damaged() {
-    let dir = tempfile::tempdir().unwrap();
-    let storage = filled(dir.path());
+    let (dir, storage) = temporary(filled);
     let data = data_of(&storage);
     let snapshot = storage.build_snapshot().run().unwrap().path;
     storage.close().unwrap();
@@ -200,8 +196,7 @@ fn a_damaged_state_is_kept_while_its_snapshot_is_damaged() {
 
 #[test]
 fn the_hashes_of_all_parts_add_up_to_the_state_hash() {
-    let dir = tempfile::tempdir().unwrap();
-    let storage = filled(dir.path());
+    let (_dir, storage) = temporary(filled);
     let whole = storage.reader().scan(|_| ()).unwrap().1;
     for parts in [1, 2, 3, 8, 1000] {
         let sum = storage.reader().read(|view| {
@@ -223,8 +218,7 @@ fn a_crash_during_verification_counts_as_damage() {
 
 #[test]
 fn a_mark_of_a_removed_generation_is_ignored() {
-    let dir = tempfile::tempdir().unwrap();
-    let storage = filled(dir.path());
+    let (dir, storage) = temporary(filled);
     let all = dump(&storage);
     drop(storage);
     let mark = dir.path().join("lmdb/VERIFYING");
@@ -235,8 +229,7 @@ fn a_mark_of_a_removed_generation_is_ignored() {
 
 #[test]
 fn a_diverged_state_is_not_opened_again() {
-    let dir = tempfile::tempdir().unwrap();
-    let storage = filled(dir.path());
+    let (dir, storage) = temporary(filled);
     storage
         .reader()
         .mark_diverged("it differs since index 7")
@@ -255,8 +248,7 @@ fn a_diverged_state_is_not_opened_again() {
 
 #[test]
 fn a_damaged_snapshot_prevents_the_start_and_the_state_stays() {
-    let dir = tempfile::tempdir().unwrap();
-    let storage = filled(dir.path());
+    let (dir, storage) = temporary(filled);
     let all = dump(&storage);
     let snapshot = storage.build_snapshot().run().unwrap();
     storage.close().unwrap();
@@ -335,8 +327,7 @@ fn a_node_recovers_from_any_flipped_byte() {
     if let Some(dir) = std::env::var_os("MINFS_TEST_DAMAGED") {
         return open_and_check(Path::new(&dir));
     }
-    let dir = tempfile::tempdir().unwrap();
-    let storage = filled(dir.path());
+    let (dir, storage) = temporary(filled);
     let data = data_of(&storage);
     storage.close().unwrap();
     let whole = fs::read(&data).unwrap();

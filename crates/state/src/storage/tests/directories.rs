@@ -96,8 +96,7 @@ fn filled(dir: &Path) -> Storage {
 
 #[test]
 fn a_new_state_contains_only_the_root() {
-    let dir = tempfile::tempdir().unwrap();
-    let storage = open(dir.path());
+    let (_dir, storage) = temporary(open);
     assert_eq!(paths(&storage), Vec::<String>::new());
     assert_eq!(storage.progress().unwrap().applied, None);
     assert_eq!(storage.current_snapshot().unwrap(), None);
@@ -107,8 +106,7 @@ fn a_new_state_contains_only_the_root() {
 
 #[test]
 fn the_state_survives_a_close_and_a_kill() {
-    let dir = tempfile::tempdir().unwrap();
-    let storage = filled(dir.path());
+    let (dir, storage) = temporary(filled);
     let (all, progress) = (dump(&storage), storage.progress().unwrap());
     drop(storage);
 
@@ -125,8 +123,7 @@ fn the_state_survives_a_close_and_a_kill() {
 
 #[test]
 fn effects_index_and_membership_become_visible_together() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = filled(dir.path());
+    let (_dir, mut storage) = temporary(filled);
     let reader = storage.reader();
     let before = (dump(&storage), storage.progress().unwrap());
     reader
@@ -160,8 +157,7 @@ fn effects_index_and_membership_become_visible_together() {
 
 #[test]
 fn a_failed_batch_changes_nothing() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = filled(dir.path());
+    let (dir, mut storage) = temporary(filled);
     let all = dump(&storage);
     let newer = pb::CommandBatch {
         version: FORMAT + 1,
@@ -410,8 +406,7 @@ fn installing_a_snapshot_replaces_the_state() {
 
 #[test]
 fn a_node_can_install_its_own_snapshot() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = filled(dir.path());
+    let (_dir, mut storage) = temporary(filled);
     let all = dump(&storage);
     let own = storage.build_snapshot().run().unwrap();
     apply_op(&mut storage, mkdir("/after")).unwrap();
@@ -504,8 +499,7 @@ fn a_snapshot_that_does_not_match_its_metadata_is_refused_and_changes_nothing() 
 
 #[test]
 fn only_the_newest_snapshot_is_kept() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = filled(dir.path());
+    let (dir, mut storage) = temporary(filled);
     for round in 0..3 {
         let built = storage.build_snapshot().run().unwrap();
         assert_eq!(storage.current_snapshot().unwrap(), Some(built.clone()));
@@ -526,8 +520,7 @@ fn only_the_newest_snapshot_is_kept() {
 
 #[test]
 fn a_snapshot_after_a_restart_replaces_one_of_the_same_index() {
-    let dir = tempfile::tempdir().unwrap();
-    let storage = filled(dir.path());
+    let (dir, storage) = temporary(filled);
     for _ in 0..3 {
         storage.build_snapshot().run().unwrap();
     }
@@ -543,8 +536,7 @@ fn a_snapshot_after_a_restart_replaces_one_of_the_same_index() {
 
 #[test]
 fn incomplete_snapshot_files_are_removed_at_start() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = filled(dir.path());
+    let (dir, mut storage) = temporary(filled);
     let older = storage.build_snapshot().run().unwrap();
     let (older_data, older_meta) = (
         fs::read(&older.path).unwrap(),
@@ -576,8 +568,7 @@ fn incomplete_snapshot_files_are_removed_at_start() {
 
 #[test]
 fn a_damaged_meta_file_is_an_error_that_names_the_file() {
-    let dir = tempfile::tempdir().unwrap();
-    let storage = filled(dir.path());
+    let (_dir, storage) = temporary(filled);
     let snapshot = storage.build_snapshot().run().unwrap();
     let path = snapshot.path.with_extension("meta");
     let whole = fs::read(&path).unwrap();
@@ -595,8 +586,7 @@ fn a_damaged_meta_file_is_an_error_that_names_the_file() {
 
 #[test]
 fn reading_the_newest_snapshot_never_fails_while_it_is_replaced() {
-    let dir = tempfile::tempdir().unwrap();
-    let storage = filled(dir.path());
+    let (_dir, storage) = temporary(filled);
     storage.build_snapshot().run().unwrap();
     std::thread::scope(|scope| {
         let builds: Vec<_> = (0..20).map(|_| storage.build_snapshot()).collect();
@@ -614,8 +604,7 @@ fn reading_the_newest_snapshot_never_fails_while_it_is_replaced() {
 
 #[test]
 fn concurrent_snapshot_builds_all_succeed() {
-    let dir = tempfile::tempdir().unwrap();
-    let storage = filled(dir.path());
+    let (_dir, storage) = temporary(filled);
     let builds = [storage.build_snapshot(), storage.build_snapshot()];
     let built: Vec<_> = std::thread::scope(|scope| {
         let threads = builds.map(|build| scope.spawn(|| build.run()));
@@ -628,8 +617,7 @@ fn concurrent_snapshot_builds_all_succeed() {
 
 #[test]
 fn a_snapshot_build_continues_when_the_state_is_replaced() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = filled(dir.path());
+    let (dir, mut storage) = temporary(filled);
     let all = dump(&storage);
     let own = storage.build_snapshot().run().unwrap();
     let late = storage.build_snapshot();

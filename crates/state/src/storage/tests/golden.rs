@@ -504,8 +504,7 @@ fn the_encoding_of_users_does_not_change() {
 
 #[test]
 fn the_encoding_of_keys_does_not_change() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = open(dir.path());
+    let (_dir, mut storage) = temporary(open);
     let register = |n: u32| {
         Op::Upkeep(UpkeepOp::RegisterDataServer {
             id: format!("ds-{n}"),

@@ -23,8 +23,7 @@ fn hash_of(storage: &Storage) -> StateHash {
 /// Nodes of different builds compare their hashes. So a change of the hash function needs a new `FORMAT`.
 #[test]
 fn the_hash_function_does_not_change() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = open(dir.path());
+    let (_dir, mut storage) = temporary(open);
     let fresh = assert_hashed(&storage);
     let record = |table: u8, key: &[u8], value: &[u8]| {
         let length = (key.len() as u32).to_be_bytes();
@@ -169,8 +168,7 @@ fn every_change_of_a_table_changes_the_hash_and_undoing_it_restores_the_hash() {
 
 #[test]
 fn hashes_of_old_entries_are_overwritten_and_then_missing() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = open(dir.path());
+    let (_dir, mut storage) = temporary(open);
     storage.apply(&[blank(1)]).unwrap();
     let first = hash_of(&storage);
     storage.apply(&[blank(2), blank(3)]).unwrap();
@@ -206,8 +204,7 @@ fn a_failed_batch_does_not_change_the_hash() {
 
 #[test]
 fn a_scan_reports_its_progress() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = open(dir.path());
+    let (_dir, mut storage) = temporary(open);
     let many: Vec<_> = (0..5_000).map(|n| at(n, touch(&format!("/f{n}")))).collect();
     apply(&mut storage, &many);
     let mut told = Vec::new();

@@ -50,8 +50,7 @@ struct Player {
 
 impl Player {
     fn new() -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let storage = open(dir.path());
+        let (dir, storage) = temporary(open);
         let tables = dump(&storage);
         Player {
             _dir: dir,

@@ -100,8 +100,7 @@ fn assert_too_deep(storage: &mut Storage, op: Op) {
 
 #[test]
 fn no_change_makes_a_tree_deeper_than_the_limit() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_format(dir.path(), WITH_LIMITS);
+    let (_dir, mut storage) = temporary(|dir| with_format(dir, WITH_LIMITS));
     let bottom = chain(&mut storage, "a", MAX_DEPTH);
     let setup = [
         mkdir("/b"),
@@ -177,8 +176,7 @@ fn copies(count: usize) -> Vec<Op> {
 
 #[test]
 fn a_log_entry_takes_a_bounded_amount_of_work() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_format(dir.path(), WITH_LIMITS);
+    let (_dir, mut storage) = temporary(|dir| with_format(dir, WITH_LIMITS));
     write_runs(&mut storage, MAX_PIECES as u64);
     let too_much = refusals::too_much_work().message;
     let cases = vec![(
@@ -213,8 +211,7 @@ fn a_log_entry_takes_a_bounded_amount_of_work() {
 
 #[test]
 fn the_largest_requests_of_real_users_fit_into_one_command() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_format(dir.path(), WITH_LIMITS);
+    let (_dir, mut storage) = temporary(|dir| with_format(dir, WITH_LIMITS));
     // An upload of the most parts, in the place of another one.
     write_runs(&mut storage, MAX_PIECES as u64);
     for _ in 0..3 {
@@ -231,8 +228,7 @@ fn the_largest_requests_of_real_users_fit_into_one_command() {
 
 #[test]
 fn a_file_that_repeats_a_piece_costs_no_more_than_the_piece() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_format(dir.path(), WITH_LIMITS);
+    let (_dir, mut storage) = temporary(|dir| with_format(dir, WITH_LIMITS));
     write(&mut storage, "/one", 5000, 1).unwrap();
     apply_op(&mut storage, join("/f", &["/one"; 1000])).unwrap();
     apply_op(&mut storage, each(true, copies(20))).unwrap();
@@ -260,8 +256,7 @@ fn a_file_of_too_many_runs_is_deleted_in_steps() {
 
 #[test]
 fn a_long_past_is_deleted_forever_in_steps() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_format(dir.path(), WITH_LIMITS);
+    let (_dir, mut storage) = temporary(|dir| with_format(dir, WITH_LIMITS));
     for _ in 0..12 {
         let ops = (0..500).flat_map(|_| [touch("/f"), remove("/f", false)]);
         apply_op(&mut storage, each(true, ops)).unwrap();
@@ -275,8 +270,7 @@ fn a_long_past_is_deleted_forever_in_steps() {
 
 #[test]
 fn a_composed_file_is_not_larger_than_the_largest_file() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_format(dir.path(), WITH_LIMITS);
+    let (_dir, mut storage) = temporary(|dir| with_format(dir, WITH_LIMITS));
     write(&mut storage, "/ten", 10, 4).unwrap();
     write(&mut storage, "/one", 1, 4).unwrap();
     apply_op(&mut storage, join("/old", &["/ten"; 4])).unwrap();
@@ -294,8 +288,7 @@ fn a_composed_file_is_not_larger_than_the_largest_file() {
 
 #[test]
 fn an_allocation_has_a_largest_number_of_blocks() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_format(dir.path(), WITH_LIMITS);
+    let (_dir, mut storage) = temporary(|dir| with_format(dir, WITH_LIMITS));
     for size in [MAX_ALLOCATED_BLOCKS, MAX_ALLOCATED_BLOCKS + 1] {
         let (_, first) = allocated(apply_op(&mut storage, stage("/f", size, 1, &[1, 2])));
         assert_eq!(run_at(&storage, first).unwrap().run.count, MAX_ALLOCATED_BLOCKS);
@@ -304,8 +297,7 @@ fn an_allocation_has_a_largest_number_of_blocks() {
 
 #[test]
 fn copies_do_not_bring_the_size_of_the_root_to_its_end() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_format(dir.path(), WITH_LIMITS);
+    let (_dir, mut storage) = temporary(|dir| with_format(dir, WITH_LIMITS));
     for shift in (40..=62).rev() {
         for name in ["a", "b"] {
             let _refused = write(&mut storage, &format!("/{name}{shift}"), 1 << shift, 1 << shift);
@@ -321,8 +313,7 @@ fn copies_do_not_bring_the_size_of_the_root_to_its_end() {
 
 #[test]
 fn large_answers_count_as_several_requests() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_format(dir.path(), WITH_LIMITS);
+    let (_dir, mut storage) = temporary(|dir| with_format(dir, WITH_LIMITS));
     let missing = format!("/{}", "x".repeat(250));
     let large = each(false, vec![remove(&missing, false); 80]);
     apply(&mut storage, &[with_id("first", 9000, large.clone())]);

@@ -82,6 +82,13 @@ fn open(dir: &Path) -> Storage {
     Storage::open(&options(dir)).unwrap()
 }
 
+/// Makes a storage in a temporary directory.
+fn temporary(make: impl FnOnce(&Path) -> Storage) -> (tempfile::TempDir, Storage) {
+    let dir = tempfile::tempdir().unwrap();
+    let storage = make(dir.path());
+    (dir, storage)
+}
+
 impl Storage {
     /// Reads the state, and panics if the database fails.
     #[track_caller]
@@ -425,8 +432,7 @@ fn with_servers(dir: &Path) -> Storage {
 
 /// A temporary storage with DataServers 1 to 3, in which these operations have succeeded.
 fn state_after<const N: usize>(ops: [Op; N]) -> (tempfile::TempDir, Storage) {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
+    let (dir, mut storage) = temporary(with_servers);
     for op in ops {
         apply_op(&mut storage, op).unwrap();
     }

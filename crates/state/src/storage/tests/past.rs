@@ -155,8 +155,7 @@ fn older_formats_thin_out_what_lives_on() {
 /// The change of the new directory is not kept, and must not touch the past entry of the old one.
 #[test]
 fn a_replaced_directory_comes_back_after_a_quick_change_of_the_new_one() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = open(dir.path());
+    let (_dir, mut storage) = temporary(open);
     for op in [
         mkdir("/old"),
         mkdir("/new"),
@@ -175,8 +174,7 @@ fn a_replaced_directory_comes_back_after_a_quick_change_of_the_new_one() {
 /// The version before it has expired, so that one cannot take its time.
 #[test]
 fn a_version_that_stood_at_the_horizon_is_kept() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = open(dir.path());
+    let (_dir, mut storage) = temporary(open);
     do_at(&mut storage, 1, touch("/f"));
     do_at(&mut storage, MINUTE + 1, chmod("/f", 0o600));
     do_at(&mut storage, MINUTE + 2, reclaim(9, Stamp::PRESENT));
@@ -361,8 +359,7 @@ fn a_restore_is_refused_if_there_is_nothing_or_something() {
 /// A path can have 2,048 names, so neither a walk nor a search may be recursive.
 #[test]
 fn the_deepest_directory_comes_back() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = open(dir.path());
+    let (_dir, mut storage) = temporary(open);
     // Each directory is put above the others, because a change at the bottom touches everything above it.
     let steps = [
         mkdir("/x"),
@@ -473,8 +470,7 @@ fn a_snapshot_keeps_its_moment_until_it_is_deleted() {
 fn the_age_of_the_past_is_time_of_service() {
     const HOUR: u64 = 3_600_000;
     const MONTH: i64 = 30 * 24 * HOUR as i64;
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = open(dir.path());
+    let (_dir, mut storage) = temporary(open);
     let mut deleted = Vec::new();
     for (name, clock) in [("a", 0), ("b", MONTH), ("c", -MONTH), ("d", 1), ("e", MONTH)] {
         let now = 100 * MONTH + clock;
@@ -552,8 +548,7 @@ fn a_quota_is_refused_by_the_name_of_its_directory() {
 
 #[test]
 fn an_atomic_group_happens_in_one_millisecond_or_not_at_all() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = open(dir.path());
+    let (_dir, mut storage) = temporary(open);
     do_at(&mut storage, 5, mkdir("/d"));
     do_at(&mut storage, 5, touch("/d/f"));
     let swap = [
@@ -655,8 +650,7 @@ fn renames_are_refused_by_the_rules_of_posix() {
 #[test]
 fn a_tree_of_any_size_is_moved_deleted_and_restored_by_changing_as_many_records() {
     let changed_records = |files: usize| {
-        let dir = tempfile::tempdir().unwrap();
-        let mut storage = open(dir.path());
+        let (_dir, mut storage) = temporary(open);
         let format = encoding::FORMAT;
         let mut ops = vec![UpkeepOp::RaiseFormat { format }.into(), mkdir("/a"), mkdir("/c")];
         ops.extend((0..files).map(|n| touch(&format!("/a/{n}"))));

@@ -34,8 +34,7 @@ struct Mount {
 impl Mount {
     /// Creates a mount on a new state that contains the empty file `/f`.
     fn new(block_size: u64) -> Mount {
-        let dir = tempfile::tempdir().unwrap();
-        let mut storage = with_servers(dir.path());
+        let (dir, mut storage) = temporary(with_servers);
         raise(&mut storage, WITH_MOUNTS);
         let opened = apply_op(&mut storage, ClientOp::Mount(MountOp::OpenSession).into());
         let Ok(Outcome::Created { inode }) = opened else {

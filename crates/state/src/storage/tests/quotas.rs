@@ -117,8 +117,7 @@ fn a_file_that_replaces_its_parts_counts_once() {
 
 #[test]
 fn open_writes_count_as_files() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_users(dir.path());
+    let (_dir, mut storage) = temporary(with_users);
     apply_op(&mut storage, set_quota("/a", None, Some(3))).unwrap();
     begin(&mut storage, "/a/new", 1).unwrap();
     let refusal = begin(&mut storage, "/a/more", 1).unwrap_err();
@@ -207,8 +206,7 @@ fn content_of_unknown_size_gets_what_the_quota_has() {
 
 #[test]
 fn only_who_may_set_a_quota_may_end_it() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_users(dir.path());
+    let (_dir, mut storage) = temporary(with_users);
     for op in [
         mkdir("/a/d/q"),
         mkdir("/a/other"),

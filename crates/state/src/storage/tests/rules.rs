@@ -18,8 +18,7 @@ fn remembers(storage: &Storage, name: &str) -> bool {
 
 #[test]
 fn a_repeated_request_gets_the_first_outcome_and_changes_nothing() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = open(dir.path());
+    let (_dir, mut storage) = temporary(open);
     let create = with_id("one", 1, mkdir("/a"));
     let refused = with_id("two", 2, touch("/missing/b"));
     let first = apply(&mut storage, &[create.clone(), refused.clone()]);
@@ -112,8 +111,7 @@ fn the_digest_depends_on_the_request_and_not_on_the_plan() {
 #[test]
 fn another_request_with_a_used_id_is_refused() {
     for requests in requests_that_differ() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut storage = with_servers(dir.path());
+        let (_dir, mut storage) = temporary(with_servers);
         let first = with_id("one", 1, requests[0].clone());
         let answer = apply(&mut storage, std::slice::from_ref(&first)).remove(0);
         let before = dump(&storage);
@@ -130,8 +128,7 @@ fn another_request_with_a_used_id_is_refused() {
 
 #[test]
 fn a_repeat_within_one_batch_is_detected() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = open(dir.path());
+    let (_dir, mut storage) = temporary(open);
     let create = with_id("one", 1, mkdir("/a"));
     let answers = apply(&mut storage, &[create.clone(), create]);
     assert_eq!(answers[0], Ok(Outcome::Created { inode: InodeId(2) }));
@@ -140,8 +137,7 @@ fn a_repeat_within_one_batch_is_detected() {
 
 #[test]
 fn an_expired_request_is_removed_by_the_next_request() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = open(dir.path());
+    let (_dir, mut storage) = temporary(open);
     apply(&mut storage, &[with_id("old", 1_000, mkdir("/a"))]);
     apply(
         &mut storage,
@@ -160,8 +156,7 @@ fn an_expired_request_is_removed_by_the_next_request() {
 
 #[test]
 fn a_request_removes_at_most_two_old_ones_and_never_the_newest() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = open(dir.path());
+    let (_dir, mut storage) = temporary(open);
     let five: Vec<_> = (0..5).map(|n| with_id(&format!("{n}"), 0, mkdir("/a"))).collect();
     apply(&mut storage, &five);
     let known = |storage: &Storage| (0..5).filter(|n| remembers(storage, &n.to_string())).count();
@@ -177,8 +172,7 @@ fn a_request_removes_at_most_two_old_ones_and_never_the_newest() {
 
 #[test]
 fn a_leader_with_a_slow_clock_removes_no_request() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = open(dir.path());
+    let (_dir, mut storage) = temporary(open);
     apply(
         &mut storage,
         &[with_id("ahead", 10 * REQUEST_TTL_MS, mkdir("/a"))],
@@ -192,8 +186,7 @@ fn a_leader_with_a_slow_clock_removes_no_request() {
 
 #[test]
 fn the_number_of_stored_requests_is_bounded() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = open(dir.path());
+    let (_dir, mut storage) = temporary(open);
     // Simulates MAX_REQUESTS - 3 more requests by changing the counters.
     write_directly(&storage, |txn| {
         for sequence in 0..3 {
@@ -307,8 +300,7 @@ fn a_refusal_changes_only_the_applied_index() {
 
 #[test]
 fn commands_are_refused_when_numbers_are_exhausted() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_servers(dir.path());
+    let (dir, mut storage) = temporary(with_servers);
     set_next_numbers(&storage, ID_LIMIT - 1, ID_LIMIT - 3);
     let last = apply_op(&mut storage, touch("/last")).unwrap();
     assert_eq!(
@@ -540,8 +532,7 @@ fn a_deletion_touches_nothing_below_the_directory_and_is_reclaimed_in_batches() 
 
 #[test]
 fn children_are_listed_in_byte_order() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = open(dir.path());
+    let (_dir, mut storage) = temporary(open);
     for op in [
         mkdir("/b"),
         touch("/b/ü"),
@@ -574,8 +565,7 @@ fn children_are_listed_in_byte_order() {
 
 #[test]
 fn names_and_paths_of_maximum_length_can_be_stored() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = open(dir.path());
+    let (_dir, mut storage) = temporary(open);
     let name = "x".repeat(255);
     let mut deep = String::new();
     for _ in 0..16 {

@@ -142,8 +142,7 @@ fn assert_scans<T: ReadTables<Error = StorageError>>(tables: &T) {
 
 #[test]
 fn read_and_write_transactions_give_the_same_results() {
-    let dir = tempfile::tempdir().unwrap();
-    let storage = filled(dir.path());
+    let (_dir, storage) = temporary(filled);
     storage.read(|view| {
         assert_scans(view);
         Ok(())
@@ -162,8 +161,7 @@ fn range_reads_of_a_new_state_are_empty() {
         assert_eq!(garbage_of(tables, 1), None);
         assert_eq!(moved_in(tables, 0, u64::MAX), []);
     }
-    let dir = tempfile::tempdir().unwrap();
-    let storage = open(dir.path());
+    let (_dir, storage) = temporary(open);
     storage.read(|view| {
         assert_nothing(view);
         Ok(())
@@ -176,8 +174,7 @@ fn range_reads_of_a_new_state_are_empty() {
 
 #[test]
 fn a_write_transaction_reads_its_own_changes_and_readers_only_committed_ones() {
-    let dir = tempfile::tempdir().unwrap();
-    let storage = filled(dir.path());
+    let (_dir, storage) = temporary(filled);
     let reader = storage.reader();
     write_directly(&storage, |txn| {
         txn.remove_run(BlockId(1))?;

@@ -86,8 +86,7 @@ pub fn with_users(dir: &Path) -> Storage {
 
 #[test]
 fn somebody_can_always_administer_the_root() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = open(dir.path());
+    let (_dir, mut storage) = temporary(open);
     by(
         &mut storage,
         subject(ADMIN),
@@ -113,8 +112,7 @@ fn somebody_can_always_administer_the_root() {
 
 #[test]
 fn only_who_administers_a_place_decides_about_it() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_users(dir.path());
+    let (_dir, mut storage) = temporary(with_users);
     let mine = vec![
         grant("anna", "/", Right::Read),
         grant("anna", "/a", Right::Administer),
@@ -194,8 +192,7 @@ fn each_change_needs_the_documented_right() {
     ];
     for (op, rights) in documented {
         for missing in std::iter::once(None).chain((0..rights.len()).map(Some)) {
-            let dir = tempfile::tempdir().unwrap();
-            let mut storage = with_users(dir.path());
+            let (_dir, mut storage) = temporary(with_users);
             let tree = [
                 mkdir("/t"),
                 touch("/t/f"),
@@ -231,8 +228,7 @@ fn each_change_needs_the_documented_right() {
 
 #[test]
 fn no_path_leads_around_a_right() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_users(dir.path());
+    let (_dir, mut storage) = temporary(with_users);
     let keep = keep_versions("/", true);
     apply_op(&mut storage, keep).unwrap();
     let b = find(&storage, "/b/d").unwrap().inode.0;
@@ -278,8 +274,7 @@ fn no_path_leads_around_a_right() {
 
 #[test]
 fn files_belong_to_who_creates_them() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_users(dir.path());
+    let (_dir, mut storage) = temporary(with_users);
     by(&mut storage, subject("anna"), touch("/a/mine")).unwrap();
     let owner = |entry: Entry| (entry.attributes.uid, entry.attributes.gid);
     assert_eq!(find(&storage, "/a/mine").map(owner), Some((1000, 7)));
@@ -289,8 +284,7 @@ fn files_belong_to_who_creates_them() {
 /// A DataServer's rights are narrow, because its certificate may be stolen.
 #[test]
 fn a_data_server_only_writes_files_anew_that_need_it() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_users(dir.path());
+    let (_dir, mut storage) = temporary(with_users);
     for raw in ["/a/one", "/a/two"] {
         let (inode, _) = allocated(apply_op(&mut storage, allocate(raw, 3, 4, &[1, 2])));
         apply_op(&mut storage, finalize(raw, inode, 3)).unwrap();
@@ -330,8 +324,7 @@ fn a_data_server_only_writes_files_anew_that_need_it() {
 
 #[test]
 fn lists_of_objects_hide_the_past_of_a_directory_that_was_moved_away() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_users(dir.path());
+    let (_dir, mut storage) = temporary(with_users);
     apply_op(&mut storage, touch("/a/d/secret")).unwrap();
     apply_op(&mut storage, snapshot_of("before", Stamp::PRESENT)).unwrap();
     let (before, bucket) = (counters(&storage).last_stamp, find(&storage, "/a").unwrap().inode);
@@ -358,8 +351,7 @@ fn lists_of_objects_hide_the_past_of_a_directory_that_was_moved_away() {
 
 #[test]
 fn the_id_of_a_key_belongs_to_one_user() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_users(dir.path());
+    let (_dir, mut storage) = temporary(with_users);
     by(&mut storage, subject("bert"), add_key("bert", "K")).unwrap();
     let refusal = by(&mut storage, subject("anna"), add_key("anna", "K")).unwrap_err();
     assert_eq!(refusal.message, "key already exists: K");
@@ -368,8 +360,7 @@ fn the_id_of_a_key_belongs_to_one_user() {
 
 #[test]
 fn links_and_writes_do_not_tell_whether_a_hidden_name_exists() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_users(dir.path());
+    let (_dir, mut storage) = temporary(with_users);
     apply_op(&mut storage, link("/b/to-a", "/a")).unwrap();
     let stored = find(&storage, "/a/f").unwrap().stored();
     let mut of_version = join("/a/new", &["/a/link/f"]);
@@ -410,8 +401,7 @@ fn links_and_writes_do_not_tell_whether_a_hidden_name_exists() {
 
 #[test]
 fn settings_about_versions_need_the_right_to_administer() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_users(dir.path());
+    let (_dir, mut storage) = temporary(with_users);
     let change = |name: &str, value: Option<&str>| AttributeChange {
         extended: [(name.to_owned(), value.map(|value| value.as_bytes().to_vec()))].into(),
         ..AttributeChange::default()

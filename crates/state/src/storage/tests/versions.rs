@@ -85,8 +85,7 @@ fn delete_version(key: &str, id: &str, expired: bool) -> Op {
 
 impl Bucket {
     fn new(format: u32) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let storage = with_servers(dir.path());
+        let (dir, storage) = temporary(with_servers);
         let mut bucket = Bucket { storage, _dir: dir };
         bucket.apply(UpkeepOp::RaiseFormat { format }.into());
         bucket.apply(mkdir("/b"));

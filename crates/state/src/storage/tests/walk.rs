@@ -37,8 +37,7 @@ fn paged(storage: &Storage, limit: usize) -> Vec<String> {
 }
 
 fn with(ops: Vec<Op>) -> (tempfile::TempDir, Storage) {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = open(dir.path());
+    let (dir, mut storage) = temporary(open);
     let commands: Vec<_> = ops.into_iter().map(|op| at(1, op)).collect();
     for answer in apply(&mut storage, &commands) {
         answer.unwrap();
@@ -111,8 +110,7 @@ proptest! {
         names in prop::collection::btree_set("(/[ab!-]{1,2}){1,4}", 0..40),
         limit in 1..7usize,
     ) {
-        let dir = tempfile::tempdir().unwrap();
-        let mut storage = open(dir.path());
+        let (_dir, mut storage) = temporary(open);
         for name in &names {
             let above: Vec<_> = name.match_indices('/').skip(1).map(|(at, _)| &name[..at]).collect();
             // Some commands are refused, because a file is in the place of a directory or the reverse.

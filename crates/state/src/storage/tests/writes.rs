@@ -483,8 +483,7 @@ fn a_write_gets_its_own_blocks_when_other_clients_allocate_too() {
         readers.flat_map(move |reader| [[reader, 8], [8, reader]].map(|order| (old, order)))
     });
     for (old, order) in cases {
-        let dir = tempfile::tempdir().unwrap();
-        let mut storage = with_servers(dir.path());
+        let (_dir, mut storage) = temporary(with_servers);
         apply_op(&mut storage, touch("/f")).unwrap();
         if old > 0 {
             apply_op(&mut storage, allocate("/f", old, 4, &[1, 2])).unwrap();
