@@ -13,6 +13,7 @@ import itertools
 import json
 import os
 import re
+import shutil
 import subprocess
 import zlib
 from pathlib import Path
@@ -151,7 +152,7 @@ class Full(State):
     cause, is_harmless = "free in|is full", True
 
     def fill(self, name):
-        run(["sh", "-c", f"cat /dev/zero >{name}/other/bytes; sync -f {name}; cat /dev/zero >>{name}/other/bytes"], code=None)
+        run(["sh", "-c", f"cat /dev/zero >>{name}/other/bytes; sync -f {name}; cat /dev/zero >>{name}/other/bytes"], code=None)
 
     def begin(self):
         for name in self.victims:
@@ -352,6 +353,10 @@ def check_row(name, kind, victims, is_at_start, is_coded, is_encrypted):
                 site.stop()
                 state.begin()
                 assert site.start() == serves, said()
+                # A start frees the 2 MiB that a Raft log has preallocated, unless the stop has done so already.
+                for disk in victims:
+                    if kind is Full and shutil.disk_usage(disk).free > 2 << 20:
+                        state.fill(disk)
             else:
                 state.strike()
             if state.cause:
