@@ -21,12 +21,10 @@ def stored(path):
 def test_three_people_edit_undo_and_lose_a_laptop():
     with office():
         anna = Laptop("anna")
-        for name in ("carl", "dora", "emil", "Eva.Ott@example.com"):
+        for name in ("carl", "dora", "emil", "Eva.Ott@example.com", "Eva.Ott@example.org"):
             add_user(name)
         run("minfs mkdir /private")
-        set_up_samba()
-        add_user("Eva.Ott.example.com")
-        assert "belongs to the user Eva.Ott@example.com" in run("minfs samba Eva.Ott.example.com", 2)
+        eva = re.search(r"Eva.Ott@example.com signs in to the drive as (\S+)", set_up_samba())[1]
         anna("umask 077; mkdir projects/offers; echo anna >projects/offers/offer.txt; sync projects")
         written = time.time()
 
@@ -60,7 +58,7 @@ def test_three_people_edit_undo_and_lose_a_laptop():
         anna(f"minfs restore {OFFER}")
         assert stored(OFFER) == "anna\n"
         anna("chmod 444 projects/offers/offer.txt")
-        smb("Eva_Ott_example_com", f"put spoilt {OFFER.upper()}")
+        smb(eva, f"put spoilt {OFFER.upper()}")
         assert json.loads(run(f"minfs --json log {OFFER}"))["versions"][-1]["author"] == "Eva.Ott@example.com"
         anna(f"minfs restore {OFFER}")
         assert stored(OFFER) == "anna\n"

@@ -46,10 +46,10 @@ class FromMinio(imports.ImportCases, unittest.TestCase):
         self.assertNotIn(": read", (home / "minfs-users.yaml").read_text())
 
     def test_a_limit_on_origins_is_not_lifted(self):
-        self.old, self.url = peers.minio(MINIO_API_CORS_ALLOW_ORIGIN="https://app.example")
+        self.old, self.url = peers.minio(MINIO_API_CORS_ALLOW_ORIGIN="https://*")
         bucket = self.bucket()
         self.assertIn("cors_allow_origin", self.imported(bucket, failures=1)["failed"][0]["reason"])
-        self.assertNotIn("Access-Control-Allow-Origin", send("GET", f"{self.site.endpoint}/{bucket}", {"Origin": "https://other.example"})[1])
+        self.assertNotIn("Access-Control-Allow-Origin", send("GET", f"{self.site.endpoint}/{bucket}", {"Origin": "http://other.example"})[1])
         self.new.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": [{"AllowedMethods": ["GET"], "AllowedOrigins": ["https://app.example"]}]})
         self.imported(bucket)
 

@@ -112,7 +112,8 @@ impl Source {
 
     /// Returns whether the source handles CORS, but does not let pages of every origin read `address`.
     pub(super) async fn limits_origins(&self, address: &Address) -> Result<bool> {
-        let origin = HeaderMap::from_iter([(ORIGIN, HeaderValue::from_static("https://stranger.invalid"))]);
+        // This origin has no scheme and no dot, so that a pattern such as `https://*` does not match it.
+        let origin = HeaderMap::from_iter([(ORIGIN, HeaderValue::from_static("stranger"))]);
         let (head, _) = self.remote.get(address.as_str(), &origin).await?.into_parts();
         let has_cors = head.headers.get_all(VARY).iter().any(|name| name == "Origin");
         Ok(has_cors && !head.headers.contains_key(ACCESS_CONTROL_ALLOW_ORIGIN))

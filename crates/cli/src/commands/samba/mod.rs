@@ -44,30 +44,33 @@ pub(crate) struct Samba {
     users: Vec<String>,
 }
 
-/// Returns the name of the Linux account and the Samba account of the user `name`. systemd creates only accounts with up
-/// to 31 letters, digits, `_` and `-`, and no digit first. Samba ignores case.
-fn account_of(name: &str) -> String {
-    let has_digit_first = name.starts_with(|c: char| c.is_ascii_digit());
-    let plain = name.to_ascii_lowercase().replace(['.', '@'], "_");
-    let mut account = if has_digit_first {
-        format!("_{plain}")
-    } else {
-        plain
-    };
-    account.truncate(31);
-    account
+/// Returns the name of the Linux account and the Samba account of `user`. systemd creates only accounts with up to 31
+/// letters, digits, `_` and `-`, and no digit first. Samba ignores case. A name that must change gets the user's uid
+/// appended, so that users with similar names have different accounts.
+fn account_of(user: &User) -> String {
+    let plain = user.name.to_ascii_lowercase().replace(['.', '@'], "_");
+    let has_digit_first = plain.starts_with(|c: char| c.is_ascii_digit());
+    if plain == user.name && plain.len() <= 31 && !has_digit_first {
+        return plain;
+    }
+    let prefix = if has_digit_first { "_" } else { "" };
+    format!("{prefix}{plain:.19}-{}", user.uid)
 }
 
-/// Returns why `user` cannot have a drive, if there is a reason. `holder` is the user who has her account.
-fn obstacle(user: &User, holder: Option<&str>) -> Option<String> {
-    let account = account_of(&user.name);
+/// Returns why `user`, who is one of `users`, cannot have a drive, if there is a reason.
+fn obstacle(user: &User, users: &[User]) -> Option<&'static str> {
+    let account = account_of(user);
     if is_person(user) {
-        Some("a token would outlive this person's account at the provider of single sign-on".to_owned())
+        Some("a token would outlive this person's account at the provider of single sign-on")
     } else if account == "root" {
-        Some("the Linux account of that name could reach everybody's files".to_owned())
+        Some("the Linux account of that name could reach everybody's files")
+    } else if users
+        .iter()
+        .any(|other| other.name != user.name && account_of(other) == account)
+    {
+        Some("another user would get the same Linux account")
     } else {
-        let other = holder.filter(|holder| *holder != user.name)?;
-        Some(format!("the Linux account {account} belongs to the user {other}"))
+        None
     }
 }
 
@@ -91,7 +94,7 @@ impl Samba {
         let (mut served, invalid): (BTreeSet<_>, BTreeSet<_>) = self
             .configured()?
             .into_iter()
-            .partition(|account| self.holder(account, &users).is_some());
+            .partition(|account| self.has_valid_token(account, &users));
         // The running mount of an ended user would pick up a new token, and serve whoever knows the old password.
         let mounted = fs::read_to_string(self.local("/proc/self/mounts")).unwrap_or_default();
         let mut ended = &wanted - &served;
@@ -147,16 +150,12 @@ impl Samba {
             if !is_named && !is_default {
                 continue;
             }
-            let (name, account) = (&user.name, account_of(&user.name));
-            // An account stays with its user. A new one goes to the user of exactly that name, or else to the first.
-            let namesake = users.iter().map(|it| &it.name).find(|name| **name == account);
-            let claimant = namesake.or(wanted.get(&account)).map(String::as_str);
-            let holder = self.holder(&account, users).or(claimant);
-            match obstacle(user, holder).map(|why| format!("{name} gets no drive: {why}")) {
+            let (name, account) = (&user.name, account_of(user));
+            match obstacle(user, users).map(|why| format!("{name} gets no drive: {why}")) {
                 Some(why) if is_named => return Err(Failure::Usage(why)),
                 Some(why) => out.remark(printable(&why)),
                 None => {
-                    if !name.eq_ignore_ascii_case(&account) {
+                    if *name != account {
                         out.remark(format!("{name} signs in to the drive as {account}"));
                     }
                     wanted.insert(account, name.clone());
@@ -206,12 +205,13 @@ impl Samba {
         Token::from_file(&self.local(secrets_of(&profile_of(name)).join(TOKEN))).ok()
     }
 
-    /// Returns the name of the user whose valid token `account` has.
-    fn holder<'u>(&self, account: &str, users: &'u [User]) -> Option<&'u str> {
-        let token = self.token_of(account)?;
-        let has_key = |user: &&User| user.keys.iter().any(|key| key.id == token.key());
-        let user = users.iter().find(has_key)?;
-        (account_of(&user.name) == account).then_some(&user.name)
+    fn has_valid_token(&self, account: &str, users: &[User]) -> bool {
+        let mut keys = users
+            .iter()
+            .filter(|user| account_of(user) == account)
+            .flat_map(|user| &user.keys);
+        self.token_of(account)
+            .is_some_and(|token| keys.any(|key| key.id == token.key()))
     }
 
     /// Writes the profile with which the mount of `account` connects. It gets none of the administrator's credentials.
