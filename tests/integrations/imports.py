@@ -129,7 +129,7 @@ class RoughHandler(http.server.BaseHTTPRequestHandler):
 
     def do_GET(self):
         is_listing = "prefix=" in self.path
-        wanted = {name: value for name, value in self.headers.items() if name == "range"}
+        wanted = {name: value for name, value in self.headers.items() if name in ("range", "origin")}
         if self.path in self.server.forbidden:
             status, headers, body = 403, {}, b"<Error><Code>AccessDenied</Code></Error>"
         elif self.path in self.server.seen:

@@ -11,7 +11,7 @@ CACHE = Path.home() / ".cache/minfs"
 os.environ["BOTO_EXPERIMENTAL__NO_EMPTY_CONTINUE"] = "true"
 sys.path.append(str(CACHE / "s3"))
 from botocore.exceptions import BotoCoreError, ClientError  # noqa: E402
-from sites import client, own_host, servers  # noqa: E402
+from sites import NUMBERS, client, own_host, servers  # noqa: E402
 
 MC = {"PATH": f"{CACHE}/minio/bin:{servers.PROGRAMS}:/usr/bin:/bin", "MC_CONFIG_DIR": str(servers.WORK / "mc"), "MC_UPDATE": "off"}
 
@@ -42,7 +42,8 @@ def serve(url, command, **environment):
 
 
 def minio(**settings):
-    address = f"{own_host()}:9100"
+    # MinIO listens on all loopback addresses, and would share a port with another MinIO.
+    address = f"{own_host()}:{9100 + next(NUMBERS)}"
     subprocess.run(["ip", "address", "add", address.split(":")[0], "dev", "lo"], check=True)
     quiet = dict.fromkeys(["MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"], "off")
     command = ["minio", "server", "--address", address, "data"]

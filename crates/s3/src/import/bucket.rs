@@ -426,7 +426,8 @@ pub(super) async fn finish(run: &Run, kind: &Kind) -> Result<()> {
         .await?;
     }
     if kind.limits_origins && !stored.extended.contains_key(CORS) {
-        let why = "MinIO admits only some origins (cors_allow_origin), and the import cannot read which: give the bucket CORS rules";
+        let why =
+            "MinIO (cors_allow_origin) or its proxy does not admit every origin: give the bucket CORS rules";
         run.fail(format!("{bucket}: CORS origins"), ImportError::refused(why))
             .await?;
     }

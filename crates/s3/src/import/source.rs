@@ -114,7 +114,13 @@ impl Source {
     pub(super) async fn limits_origins(&self, address: &Address) -> Result<bool> {
         // This origin has no scheme and no dot, so that a pattern such as `https://*` does not match it.
         let origin = HeaderMap::from_iter([(ORIGIN, HeaderValue::from_static("stranger"))]);
-        let (head, _) = self.remote.get(address.as_str(), &origin).await?.into_parts();
+        let answer = self.remote.get(address.as_str(), &origin).await;
+        let head = match answer.map_err(ImportError::from) {
+            Ok(answer) => answer.into_parts().0,
+            Err(error) if error.is_unanswered() => return Err(error),
+            // A proxy has refused the origin, or has removed that signed header.
+            Err(_) => return Ok(true),
+        };
         let has_cors = head.headers.get_all(VARY).iter().any(|name| name == "Origin");
         Ok(has_cors && !head.headers.contains_key(ACCESS_CONTROL_ALLOW_ORIGIN))
     }
