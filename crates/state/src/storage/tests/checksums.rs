@@ -55,8 +55,7 @@ fn recorded(storage: &Storage, blocks: std::ops::Range<u64>) -> Vec<Option<u32>>
 
 #[test]
 fn a_dispute_ends_with_a_seal_and_never_replaces_one() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = of_format(dir.path(), WITH_BLOCK_CHECKSUMS);
+    let (_dir, mut storage) = temporary(|dir| of_format(dir, WITH_BLOCK_CHECKSUMS));
     let (inode, first) = allocated(apply_op(&mut storage, stage("/f", 3, 1, &[1, 2])));
     let blocks = Vec::from_iter((first..first + 4).map(BlockId));
     let mut after = |op: Op| {
@@ -87,8 +86,7 @@ fn a_dispute_ends_with_a_seal_and_never_replaces_one() {
 
 #[test]
 fn a_checksum_stays_as_long_as_its_block_and_never_changes() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = of_format(dir.path(), WITH_BLOCK_CHECKSUMS);
+    let (_dir, mut storage) = temporary(|dir| of_format(dir, WITH_BLOCK_CHECKSUMS));
     // The blocks fill more than two pages.
     let (inode, first) = allocated(apply_op(&mut storage, stage("/f", 150, 1, &[1, 2])));
     let right = Vec::from_iter((0..150).map(Some));
@@ -118,8 +116,7 @@ fn a_checksum_stays_as_long_as_its_block_and_never_changes() {
 
 #[test]
 fn nobody_seals_the_open_write_of_another() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = of_format(dir.path(), WITH_BLOCK_CHECKSUMS);
+    let (_dir, mut storage) = temporary(|dir| of_format(dir, WITH_BLOCK_CHECKSUMS));
     let (inode, first) = allocated(apply_op(&mut storage, stage("/f", 1, 1, &[1, 2])));
     apply_op(
         &mut storage,
@@ -148,8 +145,7 @@ fn inline_content_is_compared_with_its_checksum_and_sealed_from_format_17_on() {
         (WITH_BLOCK_CHECKSUMS - 1, None),
         (WITH_BLOCK_CHECKSUMS, Some(right)),
     ] {
-        let dir = tempfile::tempdir().unwrap();
-        let mut storage = of_format(dir.path(), format);
+        let (_dir, mut storage) = temporary(|dir| of_format(dir, format));
         apply_op(&mut storage, declared(right)).unwrap();
         assert_eq!(recorded(&storage, 1..2), [sealed]);
         assert_eq!(

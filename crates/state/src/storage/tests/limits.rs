@@ -154,8 +154,7 @@ fn no_change_makes_a_tree_deeper_than_the_limit() {
 
 #[test]
 fn a_deeper_tree_of_an_older_format_is_read_renamed_and_deleted() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_format(dir.path(), WITH_LIMITS - 1);
+    let (_dir, mut storage) = temporary(|dir| with_format(dir, WITH_LIMITS - 1));
     let bottom = chain(&mut storage, "a", MAX_DEPTH + 10);
     raise(&mut storage, WITH_LIMITS);
     let path = storage.read(|view| tree::path_of(view, InodeId(bottom)));
@@ -237,8 +236,7 @@ fn a_file_that_repeats_a_piece_costs_no_more_than_the_piece() {
 
 #[test]
 fn a_file_of_too_many_runs_is_deleted_in_steps() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_format(dir.path(), WITH_LIMITS - 1);
+    let (_dir, mut storage) = temporary(|dir| with_format(dir, WITH_LIMITS - 1));
     write_runs(&mut storage, 40_000);
     raise(&mut storage, WITH_LIMITS);
     let refusal = apply_op(&mut storage, copies(1).remove(0)).unwrap_err();

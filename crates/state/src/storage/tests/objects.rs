@@ -146,8 +146,7 @@ fn objects_come_in_the_order_of_whole_keys() {
 
 #[test]
 fn only_directories_that_users_made_are_objects() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = filled(dir.path(), &keys(&["put/x"]));
+    let (_dir, mut storage) = temporary(|dir| filled(dir, &keys(&["put/x"])));
     for op in [
         mkdir("/b/made"),
         mkdir("/b/made/empty"),
@@ -194,8 +193,7 @@ fn a_page_that_reads_too_much_is_short() {
 
 #[test]
 fn versions_are_those_of_the_past() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = filled(dir.path(), &keys(&["a/x"]));
+    let (_dir, mut storage) = temporary(|dir| filled(dir, &keys(&["a/x"])));
     const MINUTE: i64 = 60_000;
     for (minute, op) in [
         (1, remove("/b/a/x", false)),
@@ -245,8 +243,7 @@ proptest! {
         delimiter in "|/|-|a|\\./",
         limit in 1..5_usize,
     ) {
-        let dir = tempfile::tempdir().unwrap();
-        let storage = filled(dir.path(), &keys);
+        let (_dir, storage) = temporary(|dir| filled(dir, &keys));
         let found = listed(&storage, question(&prefix, &delimiter, limit));
         prop_assert_eq!(found, expected(&keys, &prefix, &delimiter));
     }

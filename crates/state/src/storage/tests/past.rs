@@ -75,8 +75,7 @@ fn in_newest_format(dir: &Path) -> Storage {
 #[test]
 fn a_name_stays_at_its_moments_and_a_stand_in_shows_that_it_is_one() {
     use Change::{Modified, Renamed, Replaced};
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = in_newest_format(dir.path());
+    let (_dir, mut storage) = temporary(in_newest_format);
     do_at(&mut storage, SECOND, mkdir("/d"));
     do_at(&mut storage, 2 * SECOND, touch("/f"));
     for size in 3..=5 {
@@ -123,8 +122,7 @@ fn versions_within_a_minute_count_as_one_except_the_last_before_the_present() {
         ),
     ];
     for (what, written, kept) in cases {
-        let dir = tempfile::tempdir().unwrap();
-        let mut storage = in_newest_format(dir.path());
+        let (_dir, mut storage) = temporary(in_newest_format);
         for (size, second) in (1..).zip(written) {
             // Not in the millisecond that ends the minute.
             write(&mut storage, second * SECOND + 1, "/f", size);

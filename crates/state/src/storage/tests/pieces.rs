@@ -14,16 +14,14 @@ fn with_file(dir: &Path, size: u64) -> Storage {
 
 #[test]
 fn a_composed_file_has_a_largest_number_of_pieces_and_of_bytes() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_file(dir.path(), 4);
+    let (dir, mut storage) = temporary(|dir| with_file(dir, 4));
     apply_op(&mut storage, join("/many", &["/f"; 1024])).unwrap();
     assert_eq!(find(&storage, "/many").unwrap().size, 4096);
     let too_many = "a composed file can have at most 1024 pieces: /more";
     let cases = vec![(join("/more", &["/many", "/f"]), FailedPrecondition, too_many)];
     assert_refused(&mut storage, cases);
 
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_file(dir.path(), 1 << 62);
+    let (_dir, mut storage) = temporary(|dir| with_file(dir, 1 << 62));
     // The sum of five sizes does not fit into 64 bits.
     let too_large = "a file can have less than 2^63 bytes: /more";
     for count in [2, 5] {

@@ -43,8 +43,7 @@ fn reserved(storage: &Storage) -> Reserved {
 
 #[test]
 fn an_open_write_counts_until_it_ends_or_is_given_up() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_quota(dir.path(), 10 * KB);
+    let (_dir, mut storage) = temporary(|dir| with_quota(dir, 10 * KB));
     let too_large = "quota exceeded: /a may have 10000 bytes";
     assert_eq!(begin(&mut storage, "/a/x", 10 * KB + 1).unwrap_err(), too_large);
     let first = begin(&mut storage, "/a/d/x", 6 * KB).unwrap();
@@ -77,8 +76,7 @@ fn an_open_write_counts_until_it_ends_or_is_given_up() {
 
 #[test]
 fn an_overwrite_that_fits_in_the_end_succeeds_but_not_any_number_at_once() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_quota(dir.path(), 10 * KB);
+    let (_dir, mut storage) = temporary(|dir| with_quota(dir, 10 * KB));
     write(&mut storage, "/a/x", 10 * KB, MIB).unwrap();
     let writes = [(); 2].map(|()| begin(&mut storage, "/a/x", 10 * KB).unwrap());
     assert!(
@@ -94,8 +92,7 @@ fn an_overwrite_that_fits_in_the_end_succeeds_but_not_any_number_at_once() {
 
 #[test]
 fn a_file_that_replaces_its_parts_counts_once() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_quota(dir.path(), 10 * KB);
+    let (_dir, mut storage) = temporary(|dir| with_quota(dir, 10 * KB));
     write(&mut storage, "/a/d/part", 6 * KB, MIB).unwrap();
     let mut complete = |parts: &[&str]| {
         let mut command = at(
@@ -130,8 +127,7 @@ fn open_writes_count_as_files() {
 
 #[test]
 fn a_write_that_a_quota_refuses_in_the_end_is_freed_at_once() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_quota(dir.path(), 10 * KB);
+    let (_dir, mut storage) = temporary(|dir| with_quota(dir, 10 * KB));
     let (inode, first) = begin(&mut storage, "/a/x", 2).unwrap();
     let (plain_inode, plain) = allocated(apply_op(&mut storage, allocate("/a/f", 2, MIB, &[1, 2])));
     apply_op(&mut storage, finalize_staged("/a/x", inode, MIB, first)).unwrap_err();
@@ -146,8 +142,7 @@ fn a_write_that_a_quota_refuses_in_the_end_is_freed_at_once() {
 
 #[test]
 fn deleting_its_directory_frees_a_reservation_only_with_its_blocks() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_quota(dir.path(), 10 * KB);
+    let (_dir, mut storage) = temporary(|dir| with_quota(dir, 10 * KB));
     let (_, first) = begin(&mut storage, "/a/d/x", 10 * KB).unwrap();
     assert_eq!(
         apply_op(&mut storage, review(&[first])),
@@ -164,8 +159,7 @@ fn deleting_its_directory_frees_a_reservation_only_with_its_blocks() {
 
 #[test]
 fn the_allocation_of_an_old_client_counts_once_a_block_is_reported() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_quota(dir.path(), 10 * KB);
+    let (_dir, mut storage) = temporary(|dir| with_quota(dir, 10 * KB));
     apply_op(&mut storage, allocate("/a/f", 10 * KB + 1, MIB, &[1, 2])).unwrap_err();
     let names = ["/a/1", "/a/2", "/a/3"];
     let writes = names.map(|raw| allocated(apply_op(&mut storage, allocate(raw, 9 * KB, MIB, &[1, 2]))));
@@ -182,8 +176,7 @@ fn the_allocation_of_an_old_client_counts_once_a_block_is_reported() {
 
 #[test]
 fn content_of_unknown_size_gets_what_the_quota_has() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_quota(dir.path(), 100 * MIB);
+    let (dir, mut storage) = temporary(|dir| with_quota(dir, 100 * MIB));
     let mut part = |before: u64| {
         let mut op = stage("/a/x", STREAM_PART, MIB, &[1, 2]);
         if let Op::Client(ClientOp::Allocate { before: of_op, .. }) = &mut op {
@@ -199,8 +192,7 @@ fn content_of_unknown_size_gets_what_the_quota_has() {
     }
     assert_eq!(parts, [50, 25, 13, 6, 3, 2, 1]);
 
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_quota(dir.path(), STREAM_START - 1);
+    let (_dir, mut storage) = temporary(|dir| with_quota(dir, STREAM_START - 1));
     begin(&mut storage, "/a/x", STREAM_PART).unwrap_err();
 }
 
@@ -270,8 +262,7 @@ fn shares(storage: &Storage) -> (Vec<Share>, Sums) {
 
 #[test]
 fn the_past_of_a_heavy_directory_goes_first_and_is_not_shown_in_part() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = with_quota(dir.path(), 10 * KB);
+    let (_dir, mut storage) = temporary(|dir| with_quota(dir, 10 * KB));
     let mut write_and_delete = |raw, size| {
         write(&mut storage, raw, size, MIB).unwrap();
         let stood = counters(&storage).last_stamp;
