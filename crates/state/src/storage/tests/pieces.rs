@@ -14,7 +14,7 @@ fn with_file(dir: &Path, size: u64) -> Storage {
 
 #[test]
 fn a_composed_file_has_a_largest_number_of_pieces_and_of_bytes() {
-    let (dir, mut storage) = temporary(|dir| with_file(dir, 4));
+    let (_dir, mut storage) = temporary(|dir| with_file(dir, 4));
     apply_op(&mut storage, join("/many", &["/f"; 1024])).unwrap();
     assert_eq!(find(&storage, "/many").unwrap().size, 4096);
     let too_many = "a composed file can have at most 1024 pieces: /more";

@@ -176,7 +176,7 @@ fn the_allocation_of_an_old_client_counts_once_a_block_is_reported() {
 
 #[test]
 fn content_of_unknown_size_gets_what_the_quota_has() {
-    let (dir, mut storage) = temporary(|dir| with_quota(dir, 100 * MIB));
+    let (_dir, mut storage) = temporary(|dir| with_quota(dir, 100 * MIB));
     let mut part = |before: u64| {
         let mut op = stage("/a/x", STREAM_PART, MIB, &[1, 2]);
         if let Op::Client(ClientOp::Allocate { before: of_op, .. }) = &mut op {
