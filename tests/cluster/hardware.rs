@@ -63,7 +63,7 @@ fn office_programs() {
     run("colleagues", &["smbtorture_passes_what_it_passes_on_ext4"]);
     run(
         "colleagues",
-        &["a_large_folder_is_listed_within_three_times_of_ext4"],
+        &["on_one_cpu_a_large_folder_is_listed_within_three_times_of_ext4"],
     );
 }
 

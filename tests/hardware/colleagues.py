@@ -282,7 +282,9 @@ def test_smbtorture_passes_what_it_passes_on_ext4():
         assert not worse, worse
 
 
-def test_a_large_folder_is_listed_within_three_times_of_ext4():
+def test_on_one_cpu_a_large_folder_is_listed_within_three_times_of_ext4():
+    # On several CPUs, this would mostly time how fast the machine wakes an idle CPU for each of 20,000 FUSE calls.
+    os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
     with office():
         share_beside_ext4()
         for top in ("ext4", "/run/minfs-samba/carl"):
