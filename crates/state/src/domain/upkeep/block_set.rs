@@ -26,6 +26,9 @@ type Regions = BTreeMap<Region, Arc<[u16]>>;
 pub struct BlockSet {
     regions: Arc<Regions>,
     len: usize,
+    /// The lowest and the highest number. Many requests need them for every DataServer, and a search for them in
+    /// `regions` misses the CPU's caches.
+    span: Option<RangeInclusive<u64>>,
 }
 
 fn offset(block: u64) -> u16 {
@@ -108,6 +111,7 @@ impl BlockSet {
     pub fn lanes(&self, blocks: Range<u64>) -> impl Iterator<Item = (u64, Range<u64>)> {
         let next = |lane: &u64| {
             let from = lane.checked_add(CODED_BELOW)?.max(ID_LIMIT);
+            self.span.as_ref().filter(|span| *span.end() >= from)?;
             let first = self.regions(Region::of(from)..).next()?.blocks().start;
             BlockId(first).shard().map(|_| first - first % CODED_BELOW)
         };
@@ -149,6 +153,10 @@ impl BlockSet {
 
     /// Returns the range from the lowest to the highest number in the set, or `None` if the set is empty.
     pub fn span(&self) -> Option<RangeInclusive<u64>> {
+        self.span.clone()
+    }
+
+    fn find_span(&self) -> Option<RangeInclusive<u64>> {
         let (last, offsets) = self.regions.last_key_value()?;
         Some(self.iter().next()?..=numbers(*last, offsets).next_back()?)
     }
@@ -161,7 +169,7 @@ impl BlockSet {
     /// Returns a copy of the set with only the numbers that are at least `first`.
     pub fn starting_at(&self, first: u64) -> BlockSet {
         let mut rest = self.clone();
-        if self.iter().next().is_some_and(|lowest| lowest < first) {
+        if self.span().is_some_and(|span| *span.start() < first) {
             let region = Region::of(first);
             rest.regions = Arc::new(Regions::clone(&self.regions).split_off(&region));
             rest.len = rest.regions.values().map(|offsets| offsets.len()).sum();
@@ -239,6 +247,7 @@ impl BlockSet {
                 false => regions.insert(region, new.as_slice().into()),
             };
         }
+        self.span = self.find_span();
     }
 }
 
@@ -321,7 +330,7 @@ mod tests {
     fn block() -> impl Strategy<Value = u64> {
         let near =
             (0..4_u64, 0..8_u64).prop_map(|(region, at)| (region * REGION_BLOCKS + at).saturating_sub(4));
-        prop_oneof![9 => near, 1 => u64::MAX - 2..=u64::MAX]
+        prop_oneof![9 => near, 1 => ID_LIMIT - 1..=ID_LIMIT + 1, 1 => u64::MAX - 2..=u64::MAX]
     }
 
     fn blocks() -> impl Strategy<Value = BTreeSet<u64>> {
@@ -350,6 +359,7 @@ mod tests {
             let within = || model.iter().copied().filter(|block| (from..to).contains(block));
             prop_assert!(set.iter().eq(model.iter().copied()) && set.range(from..to).eq(within()));
             prop_assert_eq!((set.len(), set.count_in(from..to)), (model.len(), within().count()));
+            prop_assert_eq!(set.count_of(0..ID_LIMIT), model.range(..=ID_LIMIT + 1).count());
             prop_assert_eq!(set.contains(from), model.contains(&from));
             prop_assert_eq!(set.last_below(to), model.range(..to).next_back().copied());
             prop_assert_eq!(set.span(), model.first().zip(model.last()).map(|(first, last)| *first..=*last));
