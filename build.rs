@@ -1,5 +1,8 @@
 //! Tells the programs whether they are optimized (`src/profile.rs`).
 
+// `Cargo.toml` names this crate only for its feature.
+use cc as _;
+
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rustc-check-cfg=cfg(optimized)");

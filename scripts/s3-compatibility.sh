@@ -390,7 +390,6 @@ need curl curl
 need jq jq
 need docker-registry docker-registry
 need skopeo skopeo
-need mvn maven
 command -v micromamba >/dev/null || { echo "micromamba is missing: see https://mamba.readthedocs.io" >&2; exit 2; }
 mkdir -p "$programs"
 install aws awscli boto3 s3cmd
@@ -408,9 +407,8 @@ touch "$files/a b/empty"
 for number in {1..50}; do echo "$number" >"$files/a/$number.txt"; done
 start_gateway
 
-# Newer ones need Rust 1.96.
-s3s_e2e_version=0.14.1
-hadoop_version=3.4.2
+s3s_e2e_version=0.17.0
+hadoop_version=3.5.0
 object_store_version="$(sed -n '/^name = "object_store"$/{n; s/.*"\(.*\)"/\1/p}' "$root/Cargo.lock")"
 version_of() { "$@" 2>&1 | head -n 1 | grep -o '[0-9][0-9.]*[0-9]' | head -n 1; }
 package() { "$programs/$1/bin/pip" show "$2" 2>/dev/null | sed -n 's/^Version: //p'; }

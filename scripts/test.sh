@@ -60,12 +60,12 @@ install_tools() {
 # each test program into FILE. A program that does not compile is missing there, and the others are built all the same.
 build_tests() {
     cargo build --locked --keep-going "${@:2}" --message-format json-render-diagnostics |
-        sed -n 's|.*"manifest_path":"\([^"]*\)/Cargo.toml".*"executable":"\([^"]*/deps/[^"]*\)".*|\1\t\2|p' | sort >"$steps_dir/$1"
+        sed -n 's|.*"manifest_path":"\([^"]*\)/Cargo.toml".*"executable":"\([^"]*-[0-9a-f]\{16\}\)".*|\1\t\2|p' | sort >"$steps_dir/$1"
 }
 
 # test_programs FILE: the names of its test programs. Those of the unit tests are the names of the crates, which begin with `minfs`.
 test_programs() {
-    sed -E 's|.*/deps/(.*)-[0-9a-f]+$|\1|' "$steps_dir/$1" | sort -u
+    sed -E 's|.*/(.*)-[0-9a-f]+$|\1|' "$steps_dir/$1" | sort -u
 }
 
 # run_tests NAME [ARGUMENT...]: runs the test programs of this name, without cargo, which would wait for any other build.
@@ -74,7 +74,7 @@ run_tests() {
     while IFS=$'\t' read -r -u 4 package program; do
         ((status != 1)) || status=0
         (cd "$package" && "$program" "${@:2}") || status=2
-    done 4< <(cat "$steps_dir"/*.built | grep "/deps/$1-[0-9a-f]*$" | sort -u)
+    done 4< <(cat "$steps_dir"/*.built | grep "/$1-[0-9a-f]*$" | sort -u)
     ((status != 1)) || echo "$1 was not built"
     return "$status"
 }

@@ -11,7 +11,8 @@ jobs:
     runs-on: ubuntu-24.04
     container:
       # scripts/setup.sh installs Debian's packages. The Rust version is fixed, because a newer Clippy has more lints.
-      image: rust:1.95-bookworm
+      # The tests compile C23, which the GCC of Debian 12 does not know.
+      image: rust:1.100-trixie
       # The tests need FUSE and network namespaces, and a first process that reaps the servers that they kill.
       options: --privileged --init
     env:
@@ -22,6 +23,12 @@ jobs:
           # Some tests read earlier commits.
           fetch-depth: 0
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+      - uses: actions/setup-node@v6
+        with:
+          node-version-file: scripts/checks/package.json
       - uses: actions/cache@v5
         with:
           path: ${{ env.MINFS_CI_CACHE }}

@@ -16,7 +16,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     container:
       # Programs that are built with the runner's newer C library may not start on Debian 12.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # buildah needs namespaces and mounts.
       options: --privileged --init
     steps:

@@ -170,7 +170,7 @@ impl Shared {
         };
         let taken = self
             .tickets
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, take);
         taken.is_ok()
     }
 

@@ -26,7 +26,7 @@ Mounter = Callable[[Path], list[object]]
 def link(site: Site, round_trip_ms: float, mbit: float) -> list[str]:
     """Creates the host CLIENT behind the link. Returns the beginning of a command that runs there."""
     (site.dir / "counts").write_bytes(bytes(32))
-    site.run("cc", "-O2", "-o", "wire", Path(__file__).with_name("wire.c"))
+    site.run("cc", "-std=c23", "-O2", "-o", "wire", Path(__file__).with_name("wire.c"))
     site.start("./wire", round_trip_ms, mbit, ready=lambda: "client:" in Path("/proc/net/dev").read_text())
     host = site.start("unshare", "--net", "sh", "-c", ": >host; exec sleep 7200", ready=Path("host").exists).pid
     site.run("ip", "link", "set", "client", "netns", host)

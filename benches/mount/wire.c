@@ -40,15 +40,15 @@ static struct {
 static struct pollfd devices[2];
 static double delay, bytes_per_second;
 
-static double now(void) {
+static double now() {
     struct timespec time;
     clock_gettime(CLOCK_MONOTONIC, &time);
     return time.tv_sec + time.tv_nsec / 1e9;
 }
 
 // A bare acknowledgement of TCP continues no chain.
-static int has_payload(const unsigned char *packet, int size) {
-    int is_tcp = packet[0] == 0x45 && packet[9] == 6;
+static bool has_payload(const unsigned char *packet, int size) {
+    bool is_tcp = packet[0] == 0x45 && packet[9] == 6;
     return is_tcp && size > 20 + (packet[32] >> 4) * 4;
 }
 
@@ -86,7 +86,7 @@ int main(int count, char **arguments) {
     if (count != 3) return 2;
     delay = atof(arguments[1]) / 2000;
     bytes_per_second = atof(arguments[2]) * 125000;
-    counts = mmap(0, sizeof *counts, PROT_READ | PROT_WRITE, MAP_SHARED, open("counts", O_RDWR), 0);
+    counts = mmap(nullptr, sizeof *counts, PROT_READ | PROT_WRITE, MAP_SHARED, open("counts", O_RDWR), 0);
     for (int end = SERVER; end <= CLIENT; end++) {
         struct ifreq request = {.ifr_flags = IFF_TUN | IFF_NO_PI};
         strcpy(request.ifr_name, end == CLIENT ? "client" : "server");
@@ -97,6 +97,6 @@ int main(int count, char **arguments) {
         take_from(SERVER);
         take_from(CLIENT);
         double wait = deliver_from(CLIENT, deliver_from(SERVER, 0.5));
-        ppoll(devices, 2, &(struct timespec){.tv_nsec = wait * 1e9}, 0);
+        ppoll(devices, 2, &(struct timespec){.tv_nsec = wait * 1e9}, nullptr);
     }
 }

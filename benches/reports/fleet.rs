@@ -112,7 +112,7 @@ impl Fleet {
 
 async fn report(client: Client, heartbeat: HeartbeatRequest, disk: Arc<Mutex<Disk>>, sent: Arc<AtomicU64>) {
     let mut list_from = None;
-    for sequence in 1.. {
+    for sequence in 1..=u64::MAX {
         let began = Instant::now();
         let changes = BlockChanges {
             sequence,

@@ -25,7 +25,7 @@ pub fn compile(dir: &Path) -> PathBuf {
     let compiled = Command::new("cc")
         .args(["-shared", "-fPIC", "-O1", "-Wall", "-Wextra", "-Werror", "-o"])
         .args([&library, &source])
-        .args(["-ldl", "-lpthread"])
+        .args(["-std=c23", "-ldl", "-lpthread"])
         .status()
         .unwrap();
     assert!(compiled.success(), "cc: {compiled}");

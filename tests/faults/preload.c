@@ -37,7 +37,7 @@ static volatile int64_t *orders;
 enum failure { WORKS, FLUSH_FAILS, IO_FAILS, READ_ONLY };
 
 /* Whether a change of the data directory fails. Sets errno then. */
-static int change_fails(void) {
+static int change_fails() {
     int64_t failure = orders[3];
     if (failure != IO_FAILS && failure != READ_ONLY) return 0;
     errno = failure == IO_FAILS ? EIO : EROFS;
@@ -51,11 +51,11 @@ static char boot_id[PATH_MAX];
 
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 
-__attribute__((constructor)) static void begin(void) {
+[[gnu::constructor]] static void begin() {
     const char *path = getenv("MINFS_FAULTS_PRELOAD");
     int file = path ? open(path, O_RDWR | O_CLOEXEC) : -1;
     if (file < 0) return;
-    void *mapped = mmap(NULL, 4 * sizeof *orders, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+    void *mapped = mmap(nullptr, 4 * sizeof *orders, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
     close(file);
     if (mapped == MAP_FAILED) return;
     char name[PATH_MAX];
@@ -68,7 +68,7 @@ __attribute__((constructor)) static void begin(void) {
 
 /* --- the clock --- */
 
-static int64_t shift(void) { return orders ? orders[0] : 0; }
+static int64_t shift() { return orders ? orders[0] : 0; }
 
 int clock_gettime(clockid_t clock, struct timespec *time) {
     static int (*real)(clockid_t, struct timespec *);
@@ -133,7 +133,7 @@ static void write_down(struct record head, const char *name, const struct iovec 
 }
 
 /* Pages of the database: see above. */
-static int is_database(const char *path) { return strstr(path, "/lmdb/generation-") != NULL; }
+static int is_database(const char *path) { return strstr(path, "/lmdb/generation-") != nullptr; }
 
 /* The beginning of every call that changes something; whoever calls it gives the lock back. */
 static void enter(int counts) {
@@ -144,11 +144,11 @@ static void enter(int counts) {
     }
 }
 
-static void leave(void) { pthread_mutex_unlock(&lock); }
+static void leave() { pthread_mutex_unlock(&lock); }
 
 /* The process exits while other threads may still write. From here on nothing changes: a change that is made and not written
  * down would look like one that this library has missed. */
-__attribute__((destructor)) static void stop(void) { pthread_mutex_lock(&lock); }
+[[gnu::destructor]] static void stop() { pthread_mutex_lock(&lock); }
 
 /* The path of an open file or directory, if it is the data directory or in it. */
 static int is_below_root(int file, char *path) {
@@ -184,7 +184,7 @@ static ssize_t put(enum tracked how, int file, const struct iovec *data, int cou
     ssize_t done = at < 0 ? syscall(SYS_writev, file, data, count) : syscall(SYS_pwritev, file, data, count, at, 0);
     if (done > 0) {
         struct record head = {.kind = WRITTEN, .file = stat.st_ino, .at = offset};
-        write_down(head, NULL, data, count, how == YES ? done : 0);
+        write_down(head, nullptr, data, count, how == YES ? done : 0);
     }
     leave();
     return done;
@@ -221,7 +221,7 @@ int ftruncate64(int file, off64_t length) {
     int result = syscall(SYS_ftruncate, file, length);
     if (result == 0 && fstat64(file, &stat) == 0) {
         struct record head = {.kind = RESIZED, .file = stat.st_ino, .at = length};
-        write_down(head, NULL, NULL, 0, 0);
+        write_down(head, nullptr, nullptr, 0, 0);
     }
     leave();
     return result;
@@ -234,7 +234,7 @@ int ftruncate(int file, off_t length) { return ftruncate64(file, length); }
 static int flush(long call, int file) {
     int64_t wait = orders ? orders[1] : 0;
     struct timespec time = {wait / 1000, wait % 1000 * 1000000};
-    if (wait > 0) nanosleep(&time, NULL);
+    if (wait > 0) nanosleep(&time, nullptr);
     enum tracked how = tracked(file);
     if (!how) return syscall(call, file);
     enter(how == YES);
@@ -243,7 +243,7 @@ static int flush(long call, int file) {
     int64_t failure = orders[3];
     int fails = failure != WORKS;
     struct record head = {.kind = fails ? NOT_FLUSHED : FLUSHED, .file = stat.st_ino};
-    if (result == 0) write_down(head, NULL, NULL, 0, 0);
+    if (result == 0) write_down(head, nullptr, nullptr, 0, 0);
     leave();
     if (fails) errno = failure == READ_ONLY ? EROFS : EIO;
     return fails ? -1 : result;
@@ -312,7 +312,7 @@ static void named(const struct place *place, enum what what) {
     struct stat64 stat;
     if (fstatat64(place->directory, place->name, &stat, AT_SYMLINK_NOFOLLOW) != 0) return;
     struct record head = {.kind = NAMED, .what = what, .directory = place->inode, .file = stat.st_ino};
-    write_down(head, place->name, NULL, 0, 0);
+    write_down(head, place->name, nullptr, 0, 0);
 }
 
 static int open_file(int from, const char *path, int flags, mode_t mode) {
@@ -329,7 +329,7 @@ static int open_file(int from, const char *path, int flags, mode_t mode) {
         named(&place, NEW_FILE);
     } else if (file >= 0 && (flags & O_TRUNC) && fstat64(file, &after) == 0) {
         struct record head = {.kind = RESIZED, .file = after.st_ino};
-        write_down(head, NULL, NULL, 0, 0);
+        write_down(head, nullptr, nullptr, 0, 0);
     }
     leave();
     close(place.directory);
@@ -386,7 +386,7 @@ int unlinkat(int from, const char *path, int flags) {
     enter(!place.in_database);
     int result = syscall(SYS_unlinkat, place.directory, place.name, flags);
     struct record head = {.kind = UNNAMED, .directory = place.inode};
-    if (result == 0) write_down(head, place.name, NULL, 0, 0);
+    if (result == 0) write_down(head, place.name, nullptr, 0, 0);
     leave();
     close(place.directory);
     return result;

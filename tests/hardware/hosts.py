@@ -146,7 +146,7 @@ def clock(seconds):
     """The beginning of a command whose wall clock is wrong."""
     library, orders = Path("preload.so").absolute(), Path(f"clock{seconds}").absolute()
     if not library.exists():
-        run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).parent / "../faults/preload.c", "-ldl"])
+        run(["cc", "-std=c23", "-shared", "-fPIC", "-o", library, Path(__file__).parent / "../faults/preload.c", "-ldl"])
     orders.write_bytes(struct.pack("4q", seconds * 1000, 0, 0, 0))
     return f"env LD_PRELOAD={library} MINFS_FAULTS_PRELOAD={orders}"
 

@@ -677,6 +677,8 @@ def test_browser_forms(bucket):
     assert send(form)[0] == 204
     assert content(bucket, "form/f.txt") == b"hello"
     assert send(form, key="other")[0] == 403, "the policy is for another key"
+    for sizes, status in (([5, 5], 204), ([0, 4], 400), ([6, 100], 400)):
+        assert send(S3.generate_presigned_post(bucket, "k", Conditions=[["content-length-range", *sizes]]))[0] == status, sizes
     page = {"success_action_redirect": "http://localhost/done"}
     status, headers = send(S3.generate_presigned_post(bucket, "k", Fields=page, Conditions=[page]))
     assert status == 303 and headers["Location"].startswith(f"http://localhost/done?bucket={bucket}&key=k&etag=%22"), headers

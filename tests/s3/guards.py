@@ -6,6 +6,7 @@ prepared by `tests/cluster/s3_guards.rs`.
 
 import base64
 import concurrent.futures
+import datetime
 import email.utils
 import hashlib
 import hmac
@@ -83,6 +84,15 @@ def test_signatures_expire(bucket):
         signature = base64.b64encode(hmac.digest(KEY.secret_key.encode(), f"GET\n\n\n{date}\n/{bucket}/k".encode(), "sha1"))
         headers = {"Date": date, "Authorization": f"AWS {KEY.access_key}:{signature.decode()}"}
         assert unsigned("GET", f"/{bucket}/k", headers).code == code
+
+
+def test_a_signature_of_version_2_may_have_the_date_of_s3cmd(bucket):
+    date = email.utils.format_datetime(datetime.datetime.now(datetime.UTC))
+    for secret, signed, status in ((KEY.secret_key, bucket, 200), (KEY.secret_key, f"{bucket}/", 200),
+                                   (KEY.secret_key, "other", 403), ("wrong", bucket, 403)):
+        signature = base64.b64encode(hmac.digest(secret.encode(), f"GET\n\n\n\nx-amz-date:{date}\n/{signed}".encode(), "sha1"))
+        headers = {"x-amz-date": date, "Authorization": f"AWS {KEY.access_key}:{signature.decode()}"}
+        assert unsigned("GET", f"/{bucket}", headers).status == status, (secret, signed)
 
 
 # --- Cost ---

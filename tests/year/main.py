@@ -34,7 +34,7 @@ def prepare(work):
         [package] = shared.glob("minfs_*.deb")
         package.rename(shared / f"{name}.deb")
     shutil.copy(PROGRAMS / "minfs", shared)
-    run("cc", "-shared", "-fPIC", "-o", shared / "preload.so", TESTS / "faults/preload.c", "-ldl")
+    run("cc", "-std=c23", "-shared", "-fPIC", "-o", shared / "preload.so", TESTS / "faults/preload.c", "-ldl")
     run("chmod", "-R", "a+rX", shared)
 
 

@@ -146,9 +146,6 @@ pub(crate) struct Inodes {
     by_number: HashMap<u64, Inode>,
     by_place: HashMap<ChildName, u64>,
     forgotten: Forgotten,
-    /// For each inode, the number of expected `FORGET` messages that match no counted lookup. See
-    /// [`Self::expect_forget`].
-    uncounted: HashMap<u64, u64>,
     /// The generations that are not 0. See [`Self::delete`].
     generations: HashMap<u64, u64>,
     clock: u64,
@@ -202,23 +199,7 @@ impl Inodes {
         self.by_number.insert(number, inode);
     }
 
-    /// Records that the kernel will send one `FORGET` that must be ignored. That happens for a `READDIRPLUS` entry
-    /// without attributes, for which no lookup was counted.
-    pub(crate) fn expect_forget(&mut self, number: u64) {
-        // Entries leak when a program is killed during a listing. Clearing the map is safe: at worst the kernel gets
-        // `ESTALE` and repeats a lookup.
-        if self.uncounted.len() >= MAX_INODES {
-            self.uncounted.clear();
-        }
-        *self.uncounted.entry(number).or_default() += 1;
-    }
-
-    pub(crate) fn forget(&mut self, number: u64, mut lookups: u64) {
-        if let Some(expected) = self.uncounted.remove(&number) {
-            lookups -= 1.min(lookups);
-            self.uncounted
-                .extend((expected > 1).then_some((number, expected - 1)));
-        }
+    pub(crate) fn forget(&mut self, number: u64, lookups: u64) {
         if let Some(inode) = self.get(number) {
             inode.lookups = inode.lookups.saturating_sub(lookups);
             if inode.lookups == 0 {

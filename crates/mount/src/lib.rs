@@ -330,7 +330,7 @@ impl Mounted {
         let attached = spawn_blocking(move || mount_point::attach(requests, &directory, &config)).await;
         let refused = |error| refused(&self.directory, error);
         let (mut session, abort) = attached.map_err(|died| refused(died.into()))??;
-        fs.notices.connect(&session).map_err(refused)?;
+        fs.notices.connect(&session);
         self.unmounter = Some(session.unmount_callable());
         let (tell, served) = oneshot::channel();
         self.served = Some(served);

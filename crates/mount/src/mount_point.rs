@@ -36,8 +36,7 @@ const OPPOSITES: [(&str, &str); 4] = [
 pub(crate) fn config(options: &Options) -> Result<Config, Error> {
     let mut flags = vec![
         MountOption::FSName(format!("minfs:{}", options.path)),
-        // fuser passes `Subtype` only to fusermount3, and not to the kernel.
-        MountOption::CUSTOM("subtype=minfs".to_owned()),
+        MountOption::Subtype("minfs".to_owned()),
         MountOption::DefaultPermissions,
     ];
     flags.extend(options.read_only.then_some(MountOption::RO));

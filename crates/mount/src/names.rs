@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fuser::{Errno, FileAttr, FileType, Owner, RenameFlags};
+use fuser::{Errno, FileAttr, FileType, Mode, Owner, RenameFlags};
 use minfs_client::proto::path::MAX_PATH_BYTES;
 use minfs_client::proto::v1::{
     Create, CreateSpecial, CreateUnnamed, Delete, Expected, Link, Rename, RenameWhiteout, Special, Time,
@@ -25,22 +25,21 @@ const STICKY: u16 = 0o1000;
 /// The placeholder name under which an `O_TMPFILE` is checked against the rights and quotas of its directory.
 const UNNAMED: &str = "#unnamed";
 
-/// Builds the attributes of a new inode. `mode` contains the file type and the permissions, like `st_mode`.
-pub(crate) fn new_node(mode: u32, owner: Owner) -> Node {
-    use rustix::fs::FileType as Type;
-    let (kind, special) = match Type::from_raw_mode(mode) {
-        Type::Directory => (Kind::Directory, Special::None),
-        Type::Symlink => (Kind::Symlink, Special::None),
-        Type::Fifo => (Kind::File, Special::Fifo),
-        Type::Socket => (Kind::File, Special::Socket),
-        Type::CharacterDevice => (Kind::File, Special::CharacterDevice),
-        Type::BlockDevice => (Kind::File, Special::BlockDevice),
-        Type::RegularFile | Type::Unknown => (Kind::File, Special::None),
+/// Builds the attributes of a new inode.
+pub(crate) fn new_node(kind: FileType, mode: Mode, owner: Owner) -> Node {
+    let (kind, special) = match kind {
+        FileType::Directory => (Kind::Directory, Special::None),
+        FileType::Symlink => (Kind::Symlink, Special::None),
+        FileType::NamedPipe => (Kind::File, Special::Fifo),
+        FileType::Socket => (Kind::File, Special::Socket),
+        FileType::CharDevice => (Kind::File, Special::CharacterDevice),
+        FileType::BlockDevice => (Kind::File, Special::BlockDevice),
+        FileType::RegularFile => (Kind::File, Special::None),
     };
     Node {
         kind: kind.into(),
         special: special.into(),
-        mode: mode & 0o7777,
+        mode: mode.bits().into(),
         uid: owner.uid,
         gid: owner.gid,
         ..Node::default()
@@ -339,7 +338,7 @@ impl Fs {
                 Effect::Rename(old.clone(), new.clone(), replace),
             ),
             Some(owner) => {
-                let mut device = new_node(0, owner);
+                let mut device = new_node(FileType::RegularFile, Mode::empty(), owner);
                 device.extended.extend(from.attribute());
                 let (replaces, attributes) = (replace == Replace::Yes, Some(attributes_of(&device)));
                 (

@@ -1,11 +1,9 @@
 //! Sends FUSE notifications that invalidate the kernel's caches. Most notifications can block until this mount has
 //! answered other requests, so they run on the blocking thread pool.
 
-use std::fs::File;
-use std::io::{self, Write};
-use std::os::fd::AsFd;
+use std::io;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use fuser::{FileType, Filesystem, INodeNo, Notifier, Session};
 use minfs_client::proto::ids::ID_LIMIT;
@@ -15,12 +13,9 @@ use crate::fs::locked;
 use crate::inodes::{ChildName, Inode};
 use crate::spelling::Spelling;
 
-/// `FUSE_NOTIFY_PRUNE` of Linux 6.18, which fuser lacks.
-const PRUNE: u32 = 9;
-
 #[derive(Default)]
 pub(crate) struct Notices {
-    kernel: Mutex<Option<Arc<(Notifier, File)>>>,
+    kernel: Mutex<Option<Notifier>>,
     /// Whether the kernel supports `FUSE_HAS_EXPIRE_ONLY`, which marks a cached name for revalidation without detaching
     /// it.
     pub(crate) expires: AtomicBool,
@@ -36,13 +31,11 @@ impl Notices {
         }
     }
 
-    pub(crate) fn connect<F: Filesystem>(&self, session: &Session<F>) -> io::Result<()> {
-        let device = session.as_fd().try_clone_to_owned()?.into();
-        *locked(&self.kernel) = Some(Arc::new((session.notifier(), device)));
-        Ok(())
+    pub(crate) fn connect<F: Filesystem>(&self, session: &Session<F>) {
+        *locked(&self.kernel) = Some(session.notifier());
     }
 
-    /// Closes this copy of the FUSE device. While any copy is open, the kernel keeps waiting for replies.
+    /// Drops this reference to the FUSE device. While the device is open, the kernel keeps waiting for replies.
     pub(crate) fn disconnect(&self) {
         *locked(&self.kernel) = None;
     }
@@ -50,10 +43,10 @@ impl Notices {
     /// Runs `notice` to its end, even if the caller is cancelled. Returns `None` if it fails.
     pub(crate) async fn send<T: Send + 'static>(
         &self,
-        notice: impl FnOnce(&Notifier, &File) -> io::Result<T> + Send + 'static,
+        notice: impl FnOnce(&Notifier) -> io::Result<T> + Send + 'static,
     ) -> Option<T> {
         let kernel = locked(&self.kernel).clone()?;
-        let sent = spawn_blocking(move || notice(&kernel.0, &kernel.1)).await.ok()?;
+        let sent = spawn_blocking(move || notice(&kernel)).await.ok()?;
         sent.inspect_err(|error| log::debug!("the kernel refuses a notice: {error}"))
             .ok()
     }
@@ -61,7 +54,7 @@ impl Notices {
     /// Invalidates the pages that overlap `range`.
     pub(crate) async fn drop_range(&self, number: u64, range: std::ops::Range<u64>) {
         let (offset, length) = (range.start, range.end - range.start);
-        self.send(move |notifier, _| notifier.inval_inode(INodeNo(number), offset as i64, length as i64))
+        self.send(move |notifier| notifier.inval_inode(INodeNo(number), offset as i64, length as i64))
             .await;
     }
 
@@ -69,7 +62,7 @@ impl Notices {
     pub(crate) fn drop_attributes(&self, number: u64) {
         if let Some(kernel) = &*locked(&self.kernel) {
             // Ignore the error that occurs if the kernel has already forgotten the inode.
-            let _ = kernel.0.inval_inode(INodeNo(number), -1, 0);
+            let _ = kernel.inval_inode(INodeNo(number), -1, 0);
         }
     }
 
@@ -80,7 +73,7 @@ impl Notices {
     /// Makes the kernel look these names up again before their next use.
     pub(crate) async fn expire_names(&self, names: Vec<ChildName>) {
         let spelling = self.spelling;
-        self.send(move |notifier, _| {
+        self.send(move |notifier| {
             let each = names.iter().map(|place| {
                 notifier.expire_entry(INodeNo(place.parent), &spelling.shown(&place.local_name()))
             });
@@ -93,11 +86,12 @@ impl Notices {
     /// Makes the kernel forget those of `inodes` that are not in use.
     pub(crate) async fn drop_inodes(&self, inodes: Vec<(u64, Inode)>) {
         let spelling = self.spelling;
-        self.send(move |notifier, device| {
-            if prune(device, inodes.iter().map(|(number, _)| *number)).is_ok() {
+        self.send(move |notifier| {
+            let numbers: Vec<_> = inodes.iter().map(|(number, _)| INodeNo(*number)).collect();
+            if notifier.prune(&numbers).is_ok() {
                 return Ok(());
             }
-            // On older kernels, invalidate the names instead. That also affects names in use, so skip real directories:
+            // Before Linux 6.18, invalidate the names instead. That also affects names in use, so skip real directories:
             // a working directory would lose its path, and a file system mounted there would be detached.
             let may_go = |(number, inode): &&(u64, Inode)| {
                 inode.attr.kind != FileType::Directory || *number >= ID_LIMIT
@@ -109,14 +103,4 @@ impl Notices {
         })
         .await;
     }
-}
-
-/// Writes a prune notification: `fuse_out_header`, `fuse_notify_prune_out`, and then the inode numbers.
-fn prune(mut device: &File, numbers: impl ExactSizeIterator<Item = u64>) -> io::Result<()> {
-    let count = numbers.len() as u32;
-    let words = [32 + 8 * count, PRUNE, 0, 0, count, 0, 0, 0].into_iter();
-    let message = words
-        .flat_map(u32::to_ne_bytes)
-        .chain(numbers.flat_map(u64::to_ne_bytes));
-    device.write_all(&message.collect::<Vec<_>>())
 }

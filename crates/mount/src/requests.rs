@@ -113,7 +113,7 @@ macro_rules! replies {
 }
 
 replies!(ReplyAttr ReplyCreate ReplyData ReplyDirectory ReplyEmpty ReplyEntry ReplyLock ReplyLseek ReplyOpen);
-replies!(ReplyDirectoryPlus ReplyStatfs ReplyStatx ReplyWrite ReplyXattr);
+replies!(ReplyCopyFileRange ReplyDirectoryPlus ReplyStatfs ReplyStatx ReplyWrite ReplyXattr);
 
 pub(crate) struct Requests {
     pub(crate) fs: Arc<Fs>,

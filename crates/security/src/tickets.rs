@@ -348,7 +348,7 @@ fn is_signed(key: &hmac::Key, ticket: &[u8], block: u64) -> bool {
         None => hmac::sign(key, &message(parts.operations, block)),
     };
     let expected = &expected.as_ref()[..TAG];
-    let tags = parts.tags.chunks_exact(TAG);
+    let tags = parts.tags.as_chunks::<TAG>().0.iter();
     tags.fold(false, |found, tag| found | is_same(tag, expected))
 }
 

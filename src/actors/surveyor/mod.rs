@@ -136,9 +136,7 @@ impl Handler<GetTolerance> for SurveyorActor {
                     .is_some_and(is_recent)
             {
                 match actor.is_running {
-                    true => {
-                        actor.awaited_until = Some(asked + within).filter(|_| afresh).max(actor.awaited_until)
-                    }
+                    true => actor.awaited_until = afresh.then_some(asked + within).max(actor.awaited_until),
                     false => actor.begin(ctx),
                 }
             }

@@ -33,7 +33,7 @@ impl<'v> Lookup<'v> {
         let (path, key) = place_of(self.root, place.path.as_str(), is_folder)?;
         match &self.bucket {
             _ if place.is_past() || node.kind() == Kind::Symlink => None,
-            Some(bucket) => Some(bucket.public(&key, Some(node).filter(|_| !is_folder))),
+            Some(bucket) => Some(bucket.public(&key, (!is_folder).then_some(node))),
             None => key
                 .is_empty()
                 .then(|| Bucket::new(&path, node.clone()).public("", None)),

@@ -186,8 +186,10 @@ impl Footer {
             return Err(Damage::OtherBlock(named).into());
         }
         let checksums = covered[..chunks(length) * 4]
-            .chunks_exact(4)
-            .map(|bytes| u32::from_le_bytes(std::array::from_fn(|i| bytes[i])))
+            .as_chunks()
+            .0
+            .iter()
+            .map(|bytes| u32::from_le_bytes(*bytes))
             .collect();
         Ok(Footer {
             block,

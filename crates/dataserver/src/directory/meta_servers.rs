@@ -54,7 +54,7 @@ pub(crate) async fn remember(
     problem: watch::Receiver<Option<String>>,
 ) -> Infallible {
     if given.is_empty() {
-        return std::future::pending().await;
+        std::future::pending().await
     }
     let mut known = 0;
     loop {

@@ -105,7 +105,7 @@ impl Members {
     /// Refreshes the list of DataServer addresses from the leader, regularly and on demand. Never returns.
     pub async fn follow(self, client: &Client) -> Infallible {
         let Some(shared) = self.shared else {
-            return std::future::pending().await;
+            std::future::pending().await
         };
         loop {
             let asked = Instant::now();

@@ -87,9 +87,17 @@ impl File {
 impl OpenFile {
     /// Implements `fallocate`. The added range is a hole: it counts towards quotas, but reserves no space on
     /// DataServers.
-    pub(crate) async fn allocate(&self, fs: &Arc<Fs>, pid: u32, range: Range<u64>, mode: i32) -> Result<()> {
+    pub(crate) async fn allocate(
+        &self,
+        fs: &Arc<Fs>,
+        pid: u32,
+        range: Range<u64>,
+        mode: FallocateFlags,
+    ) -> Result<()> {
         self.check_edit()?;
-        let mode = FallocateFlags::from_bits(mode).ok_or(Errno::EOPNOTSUPP)?;
+        if !FallocateFlags::all().contains(mode) {
+            return Err(Errno::EOPNOTSUPP);
+        }
         let mut write = Write::default();
         if mode.intersects(FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_ZERO_RANGE) {
             write = write_of(range.start, Source::Zeros(range.end - range.start));

@@ -234,7 +234,7 @@ impl File {
             };
             if grows || growth.drops_from.is_some() {
                 let file = self.clone();
-                let notice = fs.notices.send(move |notifier, _| {
+                let notice = fs.notices.send(move |notifier| {
                     let _showing = showing;
                     if growth.drops_from.is_some() {
                         notifier.inval_inode(INodeNo(file.number), 0, 0)?;
@@ -409,7 +409,7 @@ impl File {
             state.kernel.pages = Pages::None;
         }
         let number = INodeNo(self.number);
-        let notice = fs.notices.send(move |notifier, _| {
+        let notice = fs.notices.send(move |notifier| {
             let _showing = showing;
             notifier.inval_inode(number, 0, 0)
         });

@@ -3,12 +3,8 @@
 //! Invariant: a reply includes only attributes that are already cached. So the attributes cost no extra requests to the
 //! servers, and a listing never waits for a lease on a subdirectory.
 
-use std::time::Duration;
-
 use fuser::{FileAttr, INodeNo, ReplyDirectory, ReplyDirectoryPlus};
-use minfs_client::Node;
 
-use crate::attributes::attr_of;
 use crate::fs::Fs;
 use crate::inodes::ChildName;
 use crate::listing::{ReaddirEntry, Window};
@@ -32,18 +28,6 @@ pub(super) fn answer(window: &Window, offset: u64, spelling: Spelling, mut reply
         }
     }
     reply.ok();
-}
-
-/// Returns placeholder attributes for an entry whose real attributes are not cached.
-///
-/// The size is invalid on purpose: the kernel then lists the entry, ignores its attributes, and sends a `FORGET`. The
-/// protocol intends node id 0 for this case, but fuser would also report that 0 to the program as the inode number.
-fn without_attributes(entry: &ReaddirEntry) -> FileAttr {
-    FileAttr {
-        kind: entry.kind,
-        size: u64::MAX,
-        ..attr_of(entry.number, &Node::default())
-    }
 }
 
 impl Fs {
@@ -75,28 +59,18 @@ impl Fs {
                 break;
             };
             let found = (next > DOTS).then(|| self.look_up_cached(directory, entry));
-            if let Some(None) = found {
-                self.inodes().expect_forget(entry.number);
-            }
-            entries.push((
-                entry,
-                name,
-                next,
-                found.flatten(),
-                self.inodes().generation(entry.number),
-            ));
+            let generation = self.inodes().generation(entry.number);
+            entries.push((entry, name, next, found.flatten(), generation));
             room = left;
         }
         let mut answering = self.answering(thread);
         for (entry, name, next, found, generation) in entries {
-            let (attr, (of_name, of_attr)) = match found {
-                Some((place, attr)) => (
-                    self.shown(attr),
-                    answering.times(Some(place), Some((entry.number, &attr)), None),
-                ),
-                None => (without_attributes(entry), (Duration::ZERO, Duration::ZERO)),
+            let Some((place, attr)) = found else {
+                reply.add_without_attr(INodeNo(entry.number), next, entry.kind, &name);
+                continue;
             };
-            reply.add_with_ttls(attr.ino, next, &name, &of_attr, &of_name, &attr, generation);
+            let (of_name, of_attr) = answering.times(Some(place), Some((entry.number, &attr)), None);
+            reply.add_with_ttls(next, &name, &of_attr, &of_name, &self.shown(attr), generation);
         }
         reply.ok();
     }

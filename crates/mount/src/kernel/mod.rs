@@ -13,21 +13,22 @@ use std::io::{self, IoSlice};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bytes::Bytes;
 use fuser::{
-    BsdFileFlags, CopyFileRangeFlags, Errno, FileAttr, FileHandle, Filesystem, FopenFlags, INodeNo,
-    InitFlags, IoctlFlags, KernelConfig, LockOwner, OpenAccMode, OpenFlags, Owner, PollEvents, PollFlags,
-    PollNotifier, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus,
-    ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx,
-    ReplyWrite, ReplyXattr, Request, RequestId, StatxMask, TimeOrNow, WriteFlags, XattrFlags,
+    CopyFileRangeFlags, Errno, FallocateFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags,
+    INodeNo, InitFlags, IoctlFlags, KernelConfig, LockOwner, LockType, Mode, OpenAccMode, OpenFlags, Owner,
+    PollEvents, PollNotifier, RenameFlags, ReplyAttr, ReplyCopyFileRange, ReplyCreate, ReplyData,
+    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen,
+    ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId, SecurityContext, SetAttr,
+    StatxMask, Whence, WriteFlags, XattrFlags,
 };
 use futures::FutureExt;
 use minfs_client::names::escape;
 use minfs_client::proto::v1::{Lock, LockMode};
 use minfs_client::{AttributeChange, Node};
-use rustix::fs::{FileType, OFlags};
+use rustix::fs::OFlags;
 use tokio::sync::oneshot;
 
 use self::answers::{GENERATION, caching, done, sized};
@@ -39,16 +40,15 @@ use crate::names::new_node;
 use crate::requests::{Call, FLUSH, Requests};
 use crate::xattrs::{ALL_STORED, Setter};
 
-/// The lock modes, indexed by the values of `F_RDLCK`, `F_WRLCK` and `F_UNLCK`.
-const LOCK_MODES: [LockMode; 3] = [LockMode::Shared, LockMode::Exclusive, LockMode::Unlock];
-
-const SEEK_HOLE: i32 = 4;
-
 /// The flag with which the kernel opens a program to run it.
 const FMODE_EXEC: i32 = 0x20;
 
-fn lock_of(owner: LockOwner, start: u64, end: u64, kind: i32, pid: u32) -> Lock {
-    let mode = LOCK_MODES.get(kind as usize).copied().unwrap_or(LockMode::Unlock);
+fn lock_of(owner: LockOwner, start: u64, end: u64, kind: LockType, pid: u32) -> Lock {
+    let mode = match kind {
+        LockType::Read => LockMode::Shared,
+        LockType::Write => LockMode::Exclusive,
+        LockType::Unlock => LockMode::Unlock,
+    };
     Lock {
         owner: owner.0,
         mode: mode.into(),
@@ -89,11 +89,12 @@ impl Requests {
         &self,
         named: (&'static str, &Request),
         place: ChildName,
-        (node, umask): (Node, u32),
+        (node, umask): (Node, Mode),
         reply: ReplyEntry,
     ) {
         let entry = self.entry(named.1, &place);
-        let work = |call: Call| async move { Ok(call.fs.make(call.pid, place, node, umask).await?.0) };
+        let work =
+            |call: Call| async move { Ok(call.fs.make(call.pid, place, node, umask.bits().into()).await?.0) };
         self.serve(named, reply, work, entry);
     }
 
@@ -136,6 +137,9 @@ impl Filesystem for Requests {
             | InitFlags::FUSE_EXPORT_SUPPORT;
         let added = config.add_capabilities(needed | useful & config.capabilities());
         added.map_err(|missing| io::Error::other(format!("the kernel lacks {missing:?}")))?;
+        // The mount places each append at the end of the file when it arrives. With this capability, the kernel would
+        // send the parts of one large direct write at once, and they could be appended in the wrong order.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
         if self.fs.allows_id_mapping && config.add_capabilities(InitFlags::FUSE_ALLOW_IDMAP).is_err() {
             log::warn!("this mount cannot be id-mapped: that needs allow_other and Linux 6.12");
         }
@@ -187,15 +191,7 @@ impl Filesystem for Requests {
         self.serve(("getattr", req), reply, work, self.attributes(req, ino));
     }
 
-    fn statx(
-        &self,
-        req: &Request,
-        ino: INodeNo,
-        fh: Option<FileHandle>,
-        _: u32,
-        _: StatxMask,
-        reply: ReplyStatx,
-    ) {
+    fn statx(&self, req: &Request, ino: INodeNo, fh: Option<FileHandle>, _: StatxMask, reply: ReplyStatx) {
         let work = |call| attributes_of(call, ino, fh);
         self.serve(("getattr", req), reply, work, self.extended_attributes(req, ino));
     }
@@ -204,32 +200,21 @@ impl Filesystem for Requests {
         &self,
         req: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        wanted: SetAttr,
         fh: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
         _: bool,
         reply: ReplyAttr,
     ) {
-        let mode = mode.map(|mode| mode & 0o7777);
         let changes = Changes {
             attributes: AttributeChange {
-                mode,
-                uid,
-                gid,
+                mode: wanted.mode.map(|mode| mode.bits().into()),
+                uid: wanted.uid,
+                gid: wanted.gid,
                 ..AttributeChange::default()
             },
-            size,
-            atime,
-            mtime,
+            size: wanted.size,
+            atime: wanted.atime,
+            mtime: wanted.mtime,
             ..Changes::default()
         };
         let by = setter(req);
@@ -253,15 +238,17 @@ impl Filesystem for Requests {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
         rdev: u32,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let node = Node {
             device: rdev.into(),
-            ..new_node(mode, owner)
+            ..new_node(kind, mode, owner)
         };
         let place = self.place(parent, name);
         self.make(("mknod", req), place, (node, umask), reply);
@@ -272,12 +259,13 @@ impl Filesystem for Requests {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        mode: Mode,
+        umask: Mode,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let node = new_node(mode | FileType::Directory.as_raw_mode(), owner);
+        let node = new_node(FileType::Directory, mode, owner);
         let place = self.place(parent, name);
         self.make(("mkdir", req), place, (node, umask), reply);
     }
@@ -289,13 +277,19 @@ impl Filesystem for Requests {
         name: &OsStr,
         to: &Path,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let node = Node {
             link_to: escape(&self.fs.notices.spelling.original(to.as_os_str())),
-            ..new_node(0o777 | FileType::Symlink.as_raw_mode(), owner)
+            ..new_node(FileType::Symlink, Mode::from_bits_truncate(0o777), owner)
         };
-        self.make(("symlink", req), self.place(parent, name), (node, 0), reply);
+        self.make(
+            ("symlink", req),
+            self.place(parent, name),
+            (node, Mode::empty()),
+            reply,
+        );
     }
 
     fn create(
@@ -303,15 +297,16 @@ impl Filesystem for Requests {
         req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        OpenFlags(flags): OpenFlags,
         _: bool,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let place = self.place(parent, name);
-        let node = new_node(mode, owner);
+        let (node, umask) = (new_node(FileType::RegularFile, mode, owner), umask.bits().into());
         let created = self.created(req, Some(place.clone()), flags);
         let work = |call: Call| async move { call.fs.create(call.pid, place, node, umask, flags).await };
         self.serve(("create", req), reply, work, created);
@@ -321,16 +316,18 @@ impl Filesystem for Requests {
         &self,
         req: &Request,
         parent: INodeNo,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        OpenFlags(flags): OpenFlags,
         _: bool,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
+        let (node, umask) = (new_node(FileType::RegularFile, mode, owner), umask.bits().into());
         let work = |call: Call| async move {
             call.fs
-                .create_unnamed(call.pid, parent.0, new_node(mode, owner), umask, flags)
+                .create_unnamed(call.pid, parent.0, node, umask, flags)
                 .await
         };
         self.serve(("create", req), reply, work, self.created(req, None, flags));
@@ -526,12 +523,12 @@ impl Filesystem for Requests {
         ino: INodeNo,
         name: &OsStr,
         value: &[u8],
-        flags: i32,
+        flags: XattrFlags,
         _: u32,
+        _: bool,
         reply: ReplyEmpty,
     ) {
         let attribute = (escape(name), Some(value.to_vec()));
-        let flags = XattrFlags::from_bits_truncate(flags);
         let by = setter(req);
         let work = |call: Call| async move { call.fs.setxattr(by, ino.0, attribute, flags).await };
         self.serve(("setxattr", req), reply, work, done);
@@ -567,22 +564,22 @@ impl Filesystem for Requests {
         owner: LockOwner,
         start: u64,
         end: u64,
-        kind: i32,
-        pid: u32,
+        kind: LockType,
         reply: ReplyLock,
     ) {
         let lock = Lock {
             test: true,
-            ..lock_of(owner, start, end, kind, pid)
+            ..lock_of(owner, start, end, kind, 0)
         };
         let work = |call: Call| async move { call.fs.open_files.get(fh.0)?.test_lock(&call, lock).await };
         self.serve(("getlk", req), reply, work, |reply, conflict| {
             let conflict = conflict.unwrap_or_default();
-            let kind = LOCK_MODES
-                .iter()
-                .position(|mode| *mode == conflict.mode())
-                .unwrap_or_default();
-            reply.locked(conflict.start, conflict.end.min(END), kind as i32, conflict.pid);
+            let kind = match conflict.mode() {
+                LockMode::Shared => LockType::Read,
+                LockMode::Exclusive => LockType::Write,
+                LockMode::Unlock => LockType::Unlock,
+            };
+            reply.locked(conflict.start, conflict.end.min(END), kind, conflict.pid);
         });
     }
 
@@ -594,7 +591,7 @@ impl Filesystem for Requests {
         owner: LockOwner,
         start: u64,
         end: u64,
-        kind: i32,
+        kind: LockType,
         pid: u32,
         waits: bool,
         reply: ReplyEmpty,
@@ -609,7 +606,7 @@ impl Filesystem for Requests {
         _: INodeNo,
         fh: FileHandle,
         owner: LockOwner,
-        kind: i32,
+        kind: LockType,
         pid: u32,
         waits: bool,
         reply: ReplyEmpty,
@@ -628,7 +625,7 @@ impl Filesystem for Requests {
         fh: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
         let (range, by) = (offset..offset + length, setter(req));
@@ -642,15 +639,20 @@ impl Filesystem for Requests {
         self.serve(("fallocate", req), reply, work, |reply, _resizing| reply.ok());
     }
 
-    fn lseek(&self, req: &Request, _: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
+    fn lseek(
+        &self,
+        req: &Request,
+        _: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        whence: Whence,
+        reply: ReplyLseek,
+    ) {
         let work = |Call { fs, .. }| async move {
-            let offset = u64::try_from(offset).map_err(|_| Errno::ENXIO)?;
             let open = fs.open_files.get(fh.0)?;
-            open.file.seek(&fs, offset, whence == SEEK_HOLE).await
+            open.file.seek(&fs, offset, whence == Whence::Hole).await
         };
-        self.serve(("lseek", req), reply, work, |reply, found| {
-            reply.offset(found as i64)
-        });
+        self.serve(("lseek", req), reply, work, ReplyLseek::offset);
     }
 
     fn copy_file_range(
@@ -664,7 +666,7 @@ impl Filesystem for Requests {
         offset: u64,
         length: u64,
         _: CopyFileRangeFlags,
-        reply: ReplyWrite,
+        reply: ReplyCopyFileRange,
     ) {
         let by = setter(req);
         let work = |Call { fs, pid, .. }| async move {
@@ -678,7 +680,7 @@ impl Filesystem for Requests {
             ("copy_file_range", req),
             reply,
             work,
-            |reply, (copied, _resizing)| reply.written(copied as u32),
+            |reply, (copied, _resizing)| reply.copied(copied),
         );
     }
 
@@ -704,9 +706,8 @@ impl Filesystem for Requests {
         _: &Request,
         _: INodeNo,
         _: FileHandle,
-        _: PollNotifier,
         _: PollEvents,
-        _: PollFlags,
+        _: Option<PollNotifier>,
         reply: ReplyPoll,
     ) {
         reply.error(Errno::ENOSYS);

@@ -45,7 +45,7 @@ pub(crate) async fn list_buckets(
             None => time_of_change(node.version),
         }),
         name: Some(node.name),
-        bucket_region: None,
+        ..Bucket::default()
     });
     let mut buckets: Vec<Bucket> = buckets.collect();
     let has_more = buckets.len() > most;
@@ -109,6 +109,7 @@ pub(crate) async fn create_bucket(
     }
     Ok(S3Response::new(CreateBucketOutput {
         location: Some(format!("/{bucket}")),
+        bucket_arn: None,
     }))
 }
 

@@ -70,8 +70,7 @@ pub(crate) fn checksum_headers(checksum: Option<StoredChecksum>) -> HeaderMap {
     headers
 }
 
-/// Returns the XML response fields that report `checksum`. s3s has fields for only five algorithms, so the value is
-/// omitted for any other algorithm.
+/// Returns the XML response fields that report `checksum`.
 pub(crate) fn checksum_fields(checksum: Option<StoredChecksum>) -> Checksum {
     let mut sums = Checksum::default();
     let Some(checksum) = checksum else {
@@ -84,6 +83,11 @@ pub(crate) fn checksum_fields(checksum: Option<StoredChecksum>) -> Checksum {
         "CRC64NVME" => &mut sums.checksum_crc64nvme,
         "SHA1" => &mut sums.checksum_sha1,
         "SHA256" => &mut sums.checksum_sha256,
+        "MD5" => &mut sums.checksum_md5,
+        "SHA512" => &mut sums.checksum_sha512,
+        "XXHASH64" => &mut sums.checksum_xxhash64,
+        "XXHASH3" => &mut sums.checksum_xxhash3,
+        "XXHASH128" => &mut sums.checksum_xxhash128,
         _ => return sums,
     };
     *field = Some(checksum.value);

@@ -34,7 +34,7 @@ fn etags_in(list: &str, comparison: Comparison) -> ETags {
     });
     let etags = entries.filter_map(|entry| {
         let etag = match entry.trim().strip_prefix("W/") {
-            Some(weak) => Some(weak).filter(|_| comparison == Comparison::Weak)?,
+            Some(weak) => (comparison == Comparison::Weak).then_some(weak)?,
             None => entry.trim(),
         };
         let unquoted = etag.strip_prefix('"').and_then(|etag| etag.strip_suffix('"'));

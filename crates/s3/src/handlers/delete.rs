@@ -115,7 +115,7 @@ pub(crate) async fn delete_objects(
         }
     }
     Ok(S3Response::new(DeleteObjectsOutput {
-        deleted: Some(deleted).filter(|_| !quiet),
+        deleted: (!quiet).then_some(deleted),
         errors: Some(errors),
         request_charged: None,
     }))

@@ -19,10 +19,6 @@ use crate::store::{access, buckets};
 const SSE: &str = "x-amz-server-side-encryption";
 const AES256: &str = "AES256";
 
-/// An internal header that carries `BlockedEncryptionTypes` as a comma-separated list, because s3s does not know that
-/// XML element. The header is never sent to a client.
-pub(crate) const BLOCKED_TYPES: &str = "minfs-blocked-encryption-types";
-
 fn no_kms() -> S3Error {
     not_implemented("SSE-KMS: use SSE-S3 (AES256) or SSE-C")
 }
@@ -200,18 +196,24 @@ pub(crate) async fn get_bucket_encryption(
         kms_master_key_id: None,
         sse_algorithm: ServerSideEncryption::from_static(AES256),
     };
+    let blocked = configured.allows_sse_c.map(|allows| {
+        let name = if allows {
+            EncryptionType::NONE
+        } else {
+            EncryptionType::SSE_C
+        };
+        BlockedEncryptionTypes {
+            encryption_type: Some(vec![EncryptionType::from_static(name)]),
+        }
+    });
     let rules = vec![ServerSideEncryptionRule {
         apply_server_side_encryption_by_default: configured.has_default.then_some(default),
+        blocked_encryption_types: blocked,
         bucket_key_enabled: configured.bucket_key,
     }];
-    let mut answer = S3Response::new(GetBucketEncryptionOutput {
+    Ok(S3Response::new(GetBucketEncryptionOutput {
         server_side_encryption_configuration: Some(ServerSideEncryptionConfiguration { rules }),
-    });
-    if let Some(allows) = configured.allows_sse_c {
-        let blocked = HeaderValue::from_static(if allows { "NONE" } else { "SSE-C" });
-        answer.headers.insert(BLOCKED_TYPES, blocked);
-    }
-    Ok(answer)
+    }))
 }
 
 pub(crate) async fn put_bucket_encryption(
@@ -225,11 +227,13 @@ pub(crate) async fn put_bucket_encryption(
             "an encryption configuration has one rule"
         ));
     };
-    let allows_sse_c = match text_of(&request.headers, BLOCKED_TYPES).as_deref() {
-        None => None,
-        Some("NONE") => Some(true),
-        Some("SSE-C") => Some(false),
-        Some(_) => {
+    let blocked = rule.blocked_encryption_types.iter();
+    let blocked = blocked.flat_map(|blocked| blocked.encryption_type.iter().flatten());
+    let allows_sse_c = match Vec::from_iter(blocked.map(EncryptionType::as_str))[..] {
+        [] | [""] => None,
+        [EncryptionType::NONE] => Some(true),
+        [EncryptionType::SSE_C] => Some(false),
+        _ => {
             return Err(s3_error!(
                 InvalidArgument,
                 "the BlockedEncryptionTypes are SSE-C or NONE"

@@ -157,6 +157,7 @@ pub(crate) async fn list_parts(
             checksum_crc64nvme: sums.checksum_crc64nvme,
             checksum_sha1: sums.checksum_sha1,
             checksum_sha256: sums.checksum_sha256,
+            ..Part::default()
         });
     }
     let has_more = behind.next().is_some();

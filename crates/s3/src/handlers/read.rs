@@ -343,6 +343,7 @@ fn parts_of(object: &Object, after: PartNumberMarker, most: i32) -> Option<GetOb
                 checksum_sha256: sums.checksum_sha256,
                 part_number: Some(number),
                 size: i64::try_from(size).ok(),
+                ..ObjectPart::default()
             }
         });
     let parts: Vec<ObjectPart> = parts.collect();

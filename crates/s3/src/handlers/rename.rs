@@ -1,5 +1,5 @@
-//! The handler for `RenameObject`. s3s does not know this operation and parses it as `PutObject`, whose handler
-//! forwards it here.
+//! The handler for `RenameObject`. s3s does not see the parameter `renameObject`, and so parses the request as
+//! `PutObject`, whose handler forwards it here.
 
 use md5::{Digest, Md5};
 use minfs_security::hex;

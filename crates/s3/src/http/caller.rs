@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use minfs_client::keys::{Keys, ScopedKey, TemporaryKey};
 use minfs_client::proto::metadata::ANONYMOUS;
-use s3s::auth::{Credentials, SecretKey};
+use s3s::auth::{Credentials, S3Auth, SecretKey};
 use s3s::{S3Error, S3Result, s3_error};
 
 use crate::handlers::facts::Peer;
@@ -43,8 +43,8 @@ impl Caller {
         self.0.peer
     }
 
-    /// Returns the user who has signed the request, or [`ANONYMOUS`] for an unsigned request. s3s supplies
-    /// `credentials` only after it has verified the signature.
+    /// Returns the user who has signed the request, or [`ANONYMOUS`] for an unsigned request. There are
+    /// `credentials` only after the signature has been verified.
     pub(crate) fn verified(&self, credentials: Option<&Credentials>) -> S3Result<String> {
         match (credentials, self.claimed()) {
             (Some(_), Some(user)) => {
@@ -119,6 +119,13 @@ impl Caller {
             )),
             None => Err(s3_error!(InvalidAccessKeyId, "the access key does not exist")),
         }
+    }
+}
+
+#[async_trait::async_trait]
+impl S3Auth for Caller {
+    async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
+        self.secret_key(access_key).await
     }
 }
 

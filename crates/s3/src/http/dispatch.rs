@@ -39,7 +39,7 @@ pub(crate) struct Admitted {
 /// Builds the s3s service that calls the handlers. Each request to it must have [`Admitted`] as an extension.
 pub(crate) fn dispatcher(gateway: &Arc<Gateway>) -> S3Service {
     gateway
-        .set_up(S3ServiceBuilder::new(Handlers(gateway.clone())), None)
+        .set_up(S3ServiceBuilder::new(Handlers(gateway.clone())), |_| ())
         .build()
 }
 

@@ -30,7 +30,6 @@ use crate::http::dispatch::{Admitted, NoHandlers, answer_of};
 use crate::http::gateway::{Gateway, MAX_FORM};
 use crate::http::host::bucket_of;
 use crate::http::operations::{FORM, Operation, TAG_ELEMENTS};
-use crate::http::signature_v2::{Claim, Verifier};
 use crate::http::xml::{make_well_formed, plain_xml};
 use crate::memory::{Budget, Reserved};
 
@@ -139,6 +138,8 @@ pub(crate) async fn answer(
 ) -> S3Result<HttpResponse> {
     let bucket = bucket_of(&request, &gateway.settings);
     let (mut parts, body) = request.into_parts();
+    // s3s gets a form of another length, and would derive the file's size for the upload policy from this header.
+    parts.headers.remove(header::CONTENT_LENGTH);
     let mut rest = StreamingBlob::from(body);
     let fields = Form::read(&parts.headers, &mut rest, &gateway.memory.unsigned);
     let late = |_| s3_error!(RequestTimeout, "the fields of the form did not arrive in time");
@@ -181,11 +182,10 @@ pub(crate) async fn answer(
         std::io::Result::Ok(zeros(arrived.get_or_init(|| read).0.len()))
     });
     // Disable the age limit for signatures, because only the upload policy determines how long a form is valid.
-    let mut policies = gateway.set_up(S3ServiceBuilder::new(NoHandlers), Some(u32::MAX));
-    policies.set_auth(Verifier {
-        caller: caller.clone(),
-        claim: form.claim(),
+    let mut policies = gateway.set_up(S3ServiceBuilder::new(NoHandlers), |config| {
+        config.presigned_url_max_skew_time_secs = u32::MAX;
     });
+    policies.set_auth(caller.clone());
     let user = Arc::new(OnceLock::new());
     policies.set_access(AfterPolicy(caller.clone(), user.clone()));
     let first = Request::from_parts(parts.clone(), form.body(|_| true, stand_in.try_flatten()));
@@ -326,24 +326,6 @@ impl Form {
         }
     }
 
-    /// Returns the form's version 2 signature, which covers the upload policy.
-    fn claim(&self) -> Option<Claim> {
-        // If a field is repeated, s3s takes the last one.
-        let field = |name: &str| {
-            self.fields
-                .iter()
-                .rfind(|(found, _)| found == name)
-                .map(|(_, value)| value)
-        };
-        if field("x-amz-signature").is_some() {
-            return None;
-        }
-        Some(Claim {
-            signature: field("signature")?.clone(),
-            text: field("policy").cloned().unwrap_or_default(),
-        })
-    }
-
     /// Builds the form, replacing `${filename}` in each field by the name of the file.
     fn filled(boundary: String, fields: Vec<(String, &str)>, file: &str) -> S3Result<Self> {
         const NAME: &str = "${filename}";
@@ -390,7 +372,9 @@ impl Form {
         let fields: String = fields
             .map(|(name, value)| format!("{}{value}\r\n", head(name)))
             .collect();
-        let [before, behind] = [fields + &head("file"), format!("\r\n{}--\r\n", self.boundary)]
+        // s3s replaces `${filename}` in the key once more. With this file name, that changes nothing.
+        let of_file = head("file\"; filename=\"${filename}");
+        let [before, behind] = [fields + &of_file, format!("\r\n{}--\r\n", self.boundary)]
             .map(|text| stream::iter([Ok(Bytes::from(text))]));
         StreamingBlob::wrap(before.chain(file).chain(behind)).into()
     }

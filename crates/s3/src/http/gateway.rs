@@ -64,16 +64,24 @@ impl Gateway {
         }
     }
 
-    /// Configures an s3s service with the gateway's domains and limits. `max_age` is the maximum age of a signature in
-    /// seconds; the default is 15 minutes.
-    pub(crate) fn set_up(&self, mut service: S3ServiceBuilder, max_age: Option<u32>) -> S3ServiceBuilder {
+    /// Configures an s3s service with the gateway's domains and limits. `adjust` may change the configuration.
+    pub(crate) fn set_up(
+        &self,
+        mut service: S3ServiceBuilder,
+        adjust: impl FnOnce(&mut S3Config),
+    ) -> S3ServiceBuilder {
         let mut config = S3Config::default();
         config.post_object_max_file_size = MAX_FORM as u64;
         config.form_max_fields_size = 1 << 20;
         config.form_max_field_size = 64 << 10;
-        if let Some(seconds) = max_age {
-            config.presigned_url_max_skew_time_secs = seconds;
-        }
+        config.enable_sig_v2 = true;
+        // The gateway limits each body itself, and must see whether the client has declared a length.
+        config.put_object_max_size = None;
+        config.custom_route_max_body_size = None;
+        config.normalize_content_length = false;
+        // `admission` ignores the parameter `x-id`, so it must not select the operation.
+        config.operation_id_routing = false;
+        adjust(&mut config);
         service.set_host(Domains(self.settings.domains.clone()));
         service.set_validation(BucketNames);
         service.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));

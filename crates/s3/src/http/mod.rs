@@ -8,7 +8,7 @@
 //! 1. `caller`: identifies the user who sends a request
 //! 2. `peer`: finds the client's address, also behind proxies
 //! 3. `signature`: checks what a signature covers, and whether it has expired
-//! 4. `signature_v2`: verifies signatures of version 2 in constant time
+//! 4. `signature_v2`: verifies signatures of version 2 in the `Authorization` header
 //! 5. `regions`: accepts signatures for regions whose names s3s refuses
 //! 6. `chunks`: decodes and verifies content in the `aws-chunked` encoding
 //! 7. `aside`: verifies the body of a request, which is kept away from s3s

@@ -82,7 +82,7 @@ impl Claim {
         }
         self.region = "any".to_owned();
         let credential = format!("{}/{:.8}/{}/s3/aws4_request", self.key, self.time, self.region);
-        let query = canonical_query(request, Some(&*credential).filter(|_| self.is_in_query));
+        let query = canonical_query(request, self.is_in_query.then_some(&*credential));
         let signature = self.sign(request, &query, secret.expose());
         if self.is_in_query {
             let uri = format!("{}?{query}&{SIGNATURE}={signature}", request.uri.path());

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use http::{Extensions, HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
 use percent_encoding::percent_decode_str;
+use s3s::auth::Credentials;
 use s3s::route::S3Route;
 use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::stream::ByteStream;
@@ -17,7 +18,6 @@ use s3s::{Body, HttpResponse, S3Request, S3Response, S3Result, s3_error};
 use crate::handlers::authorizer::not_public;
 use crate::handlers::configuration::parse_lifecycle;
 use crate::handlers::content::{Announced, SHA256, SHA256_OF_NOTHING, whole_body};
-use crate::handlers::encryption::BLOCKED_TYPES;
 use crate::handlers::extensions::MoreElements;
 use crate::handlers::fields::text_of;
 use crate::handlers::properties::{STORED_HEADERS, protect_encoded_words};
@@ -29,8 +29,7 @@ use crate::http::gateway::Gateway;
 use crate::http::host::{bucket_of, is_virtual_host, level_of};
 use crate::http::operations::{Level, Operation};
 use crate::http::signature::{Signature, check_date};
-use crate::http::signature_v2::{Claim, Verifier};
-use crate::http::{aside, regions, xml};
+use crate::http::{aside, regions, signature_v2, xml};
 use crate::memory::Reserved;
 use crate::store::clock::now_ms;
 use crate::store::write::MAX_PUT;
@@ -123,24 +122,29 @@ impl Service {
             aside: Arc::new(aside),
             authorization,
             lacks_hash,
+            credentials: None,
         };
-        let check = async |request: Request<Body>| {
-            let mut s3s = self.gateway.set_up(S3ServiceBuilder::new(NoHandlers), None);
-            s3s.set_auth(Verifier {
-                caller: caller.clone(),
-                claim: Claim::of(&request, host_bucket.as_deref()),
+        let check = async |mut request: Request<Body>| {
+            let mut verified = verified.clone();
+            if matches!(verified.signature, Signature::V2Header) {
+                let proof = signature_v2::take_verified(&mut request, host_bucket.as_deref(), caller);
+                verified.credentials = Some(proof.await?);
+            }
+            let mut s3s = self.gateway.set_up(S3ServiceBuilder::new(NoHandlers), |config| {
+                config.unsigned_amz_header_allowlist = verified.signature.unlisted_headers(request.headers());
             });
-            s3s.set_route(verified.clone());
+            s3s.set_auth(caller.clone());
+            s3s.set_route(verified);
             answer_of(&s3s.build(), request).await
         };
         if !may_lack_slash {
             return check(request).await;
         }
         let (mut parts, body) = request.into_parts();
-        let answer = check(Request::from_parts(parts.clone(), body)).await?;
+        let answer = check(Request::from_parts(parts.clone(), body)).await;
         match format!("{}/?{}", parts.uri.path(), parts.uri.query().unwrap_or_default()).parse() {
             Ok(uri) if !caller.is_proven() && caller.claimed().is_some() => parts.uri = uri,
-            _ => return Ok(answer),
+            _ => return answer,
         }
         check(Request::from_parts(parts, Body::empty())).await
     }
@@ -221,6 +225,8 @@ struct Verified {
     authorization: Option<String>,
     /// Whether the header with the hash of the content was added only for the signature check.
     lacks_hash: bool,
+    /// The credentials that `signature_v2` has verified. s3s takes such a request for an unsigned one.
+    credentials: Option<Credentials>,
 }
 
 #[async_trait::async_trait]
@@ -234,7 +240,8 @@ impl S3Route for Verified {
     }
 
     async fn call(&self, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
-        let user = self.caller.verified(request.credentials.as_ref())?;
+        let credentials = request.credentials.as_ref().or(self.credentials.as_ref());
+        let user = self.caller.verified(credentials)?;
         if self.caller.is_proven() {
             self.signature
                 .check(&request.uri, &request.headers, now_ms() / 1000)?;
@@ -274,9 +281,6 @@ impl S3Route for Verified {
                 .service
                 .xml_body(&user, operation, &headers, body, announced)
                 .await?;
-        }
-        if operation.name == "PutBucketEncryption" {
-            headers.insert(BLOCKED_TYPES, xml::take_blocked_types(&mut body));
         }
         if operation.name == "PutBucketLifecycleConfiguration" {
             // s3s cannot parse one of MinIO's elements, so the handler gets the rules from here.
@@ -327,7 +331,6 @@ impl S3Route for Verified {
             "GetBucketPolicy" => {
                 drop(headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json")))
             }
-            "GetBucketEncryption" => xml::add_blocked_type(&mut body, headers.remove(BLOCKED_TYPES)),
             "GetObjectAttributes" => xml::unquote_etag(&mut body),
             _ => xml::make_well_formed(&mut body),
         }
@@ -375,15 +378,16 @@ fn take_own_headers(headers: &mut HeaderMap) -> HeaderMap {
     own
 }
 
-/// Returns `uri` without the query parameters that s3s must not see: the signature, and the `response-*` parameters
-/// that the handlers parse themselves.
+/// Returns `uri` without the query parameters that s3s must not see: the signature, and `renameObject` and the
+/// `response-*` parameters, which the handlers parse themselves.
 fn without_own_parameters(uri: &Uri) -> Uri {
     let Some(query) = uri.query() else {
         return uri.clone();
     };
     let is_own = |pair: &str| {
-        form_urlencoded::parse(pair.as_bytes())
-            .any(|(name, _)| is_of_signature(&name) || name.starts_with("response-"))
+        form_urlencoded::parse(pair.as_bytes()).any(|(name, _)| {
+            is_of_signature(&name) || name == "renameObject" || name.starts_with("response-")
+        })
     };
     let kept: Vec<&str> = query.split('&').filter(|pair| !is_own(pair)).collect();
     // Parsing cannot fail, because a valid URI stays valid when parameters are removed.

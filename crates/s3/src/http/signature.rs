@@ -127,9 +127,20 @@ impl Signature {
         }
     }
 
-    /// Checks the coverage and the lifetime of a signature that s3s has verified. `now` is in Unix seconds.
+    /// Returns the `x-amz-*` headers that a Version 4 signature does not list. s3s would refuse all of them, but some
+    /// are covered in other ways, so [`Self::check`] decides.
+    pub(crate) fn unlisted_headers(&self, headers: &HeaderMap) -> Vec<String> {
+        let (Self::V4Header(signed) | Self::V4Url(signed)) = self else {
+            return Vec::new();
+        };
+        let names = headers.keys().map(|name| name.as_str());
+        let unlisted = names.filter(|name| name.starts_with("x-amz-") && !signed.contains(*name));
+        unlisted.map(str::to_owned).collect()
+    }
+
+    /// Checks the coverage and the lifetime of a verified signature. `now` is in Unix seconds.
     pub(crate) fn check(&self, uri: &Uri, headers: &HeaderMap, now: i64) -> S3Result<()> {
-        // s3s skips an `x-amz-*` header that is not UTF-8 when it verifies the signature, so such a header is unsigned.
+        // `signature_v2` skips an `x-amz-*` header that is not UTF-8, so such a header is unsigned.
         let is_skipped =
             |name: &str, value: &[u8]| name.starts_with("x-amz-") && str::from_utf8(value).is_err();
         if let Some((name, _)) = headers

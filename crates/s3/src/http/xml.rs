@@ -64,42 +64,6 @@ pub(crate) fn unquote_etag(answer: &mut Body) {
         .into();
 }
 
-/// Removes `BlockedEncryptionTypes` from a body that [`plain_xml`] has produced, and returns the types as a
-/// comma-separated list.
-pub(crate) fn take_blocked_types(body: &mut Body) -> http::HeaderValue {
-    let bytes = body.bytes().unwrap_or_default();
-    let text = String::from_utf8_lossy(&bytes);
-    let cut = text.split_once("<BlockedEncryptionTypes>");
-    let Some((before, (types, behind))) =
-        cut.and_then(|(before, rest)| Some((before, rest.split_once("</BlockedEncryptionTypes>")?)))
-    else {
-        return http::HeaderValue::from_static("");
-    };
-    *body = format!("{before}{behind}").into();
-    let types = types
-        .replace("<EncryptionType>", "")
-        .replace("</EncryptionType>", ",");
-    types
-        .trim_end_matches(',')
-        .try_into()
-        .unwrap_or(http::HeaderValue::from_static("?"))
-}
-
-/// Inserts a `BlockedEncryptionTypes` element into the response to `GetBucketEncryption`, because s3s cannot write it.
-pub(crate) fn add_blocked_type(answer: &mut Body, blocked: Option<http::HeaderValue>) {
-    if let Some((bytes, name)) = answer
-        .bytes()
-        .zip(blocked.as_ref().and_then(|name| name.to_str().ok()))
-    {
-        let end = format!(
-            "<BlockedEncryptionTypes><EncryptionType>{name}</EncryptionType></BlockedEncryptionTypes></Rule>"
-        );
-        *answer = String::from_utf8_lossy(&bytes)
-            .replacen("</Rule>", &end, 1)
-            .into();
-    }
-}
-
 /// Rewrites an XML document so that it contains only elements and plain text, without CDATA sections or comments.
 /// `elements` lists the accepted elements (see `Operation::elements`).
 ///
@@ -123,13 +87,13 @@ pub(crate) fn plain_xml(body: &[u8], elements: &[&str]) -> S3Result<String> {
                 check_limit(all, MAX_ELEMENTS, "elements")?;
                 check_limit(start.len(), MAX_TAG, "bytes in one tag")?;
                 check_no_text(&std::mem::take(&mut text), &open)?;
-                let name = String::from_utf8_lossy(start.name().as_ref()).into_owned();
+                let name = start.name().as_ref().to_owned();
                 if name.is_empty() || name.contains('/') {
                     return Err(malformed(format!("<{name}> is not an element")));
                 }
                 open.push(name);
                 entry_of(&open, elements)?;
-                plain.extend(["<", &String::from_utf8_lossy(&start), ">"]);
+                plain.extend(["<", &*start, ">"]);
             }
             Event::End(_) => {
                 let text = std::mem::take(&mut text);
@@ -141,10 +105,10 @@ pub(crate) fn plain_xml(body: &[u8], elements: &[&str]) -> S3Result<String> {
                 }
                 plain.extend(["</", &open.pop().unwrap_or_default(), ">"]);
             }
-            Event::Text(part) => text.push_str(&part.decode().map_err(malformed)?),
-            Event::CData(part) => text.push_str(&part.decode().map_err(malformed)?),
+            Event::Text(part) => text.push_str(&part),
+            Event::CData(part) => text.push_str(&part),
             Event::GeneralRef(name) => {
-                let reference = format!("&{};", name.decode().map_err(malformed)?);
+                let reference = format!("&{};", &*name);
                 text.push_str(&unescape(&reference).map_err(malformed)?);
             }
             Event::Comment(_) | Event::Decl(_) | Event::PI(_) | Event::DocType(_) | Event::Empty(_) => (),

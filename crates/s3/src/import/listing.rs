@@ -300,7 +300,7 @@ impl<'a> Pairs<'a> {
                 return Ok(self.named.first().cloned().map(|key| self.pair(key, None, None)));
             };
             if !self.passed.remove(&key) {
-                let ours = Some(self.ours.take(&key).await?).filter(|_| key > self.reached);
+                let ours = (key > self.reached).then_some(self.ours.take(&key).await?);
                 return Ok(Some(self.pair(key, Some(theirs), ours)));
             }
         }

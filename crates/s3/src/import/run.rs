@@ -61,7 +61,7 @@ impl Run {
     }
 
     pub(super) fn address(&self, key: &str, id: &str) -> Result<Address> {
-        Address::of_object(&self.bucket, key, Some(id).filter(|_| self.has_versions))
+        Address::of_object(&self.bucket, key, self.has_versions.then_some(id))
     }
 
     /// Reports that `what` has not come across.

@@ -157,7 +157,7 @@ async fn pages<T, F: Future<Output = minfs_client::Result<(Vec<T>, Option<Positi
     loop {
         let missing = u32::try_from(wanted.limit).unwrap_or(0) - found.len() as u32;
         if missing == 0 {
-            return Ok((found, Some(after).filter(|_| wanted.limit > 0)));
+            return Ok((found, (wanted.limit > 0).then_some(after)));
         }
         let request = ListObjectsRequest {
             target: Some(target.clone()),

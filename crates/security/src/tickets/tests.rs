@@ -164,7 +164,9 @@ fn servers_with_and_without_limits_accept_the_tickets_of_each_other() {
         let expected = hmac::sign(&key, &[ticket[0], 0, 0, 0, 0, 0, 0, 0, 7]);
         assert!(
             ticket[5..]
-                .chunks_exact(16)
+                .as_chunks::<16>()
+                .0
+                .iter()
                 .any(|tag| *tag == expected.as_ref()[..16])
         );
     }

@@ -167,7 +167,7 @@ pub(super) fn new_name() -> String {
             now
         }
     };
-    let (Ok(last) | Err(last)) = LAST_MS.fetch_update(Relaxed, Relaxed, |last| Some(next(last)));
+    let (Ok(last) | Err(last)) = LAST_MS.try_update(Relaxed, Relaxed, |last| Some(next(last)));
     minfs_backup::name_at(next(last))
 }
 

@@ -157,7 +157,7 @@ impl<'a> Follower<'a> {
                 log::warn!("{error}");
                 Ok(None)
             }
-            loaded => Ok(Some(loaded?).filter(|_| base.key_id.is_some() == self.place.has_key())),
+            loaded => Ok((base.key_id.is_some() == self.place.has_key()).then_some(loaded?)),
         }
     }
 

@@ -162,7 +162,9 @@ impl PackFile {
             return Err(Damage::Record { pack, offset }.into());
         }
         let checksums: Vec<u32> = checksums
-            .chunks_exact(4)
+            .as_chunks::<4>()
+            .0
+            .iter()
             .map(|bytes| format::u32_at(bytes, 0))
             .collect();
         let data = match wanted.start {
@@ -282,8 +284,8 @@ fn is_good(head: &Head, record: &[u8]) -> bool {
     let chunks = data[..length as usize].chunks(super::super::CHUNK);
     crc32c::crc32c(checksums) == head.checksum
         && chunks
-            .zip(checksums.chunks_exact(4))
-            .all(|(chunk, expected)| crc32c::crc32c(chunk) == format::u32_at(expected, 0))
+            .zip(checksums.as_chunks().0)
+            .all(|(chunk, expected)| crc32c::crc32c(chunk) == u32::from_le_bytes(*expected))
 }
 
 /// A buffer for scanning a file from start to end.

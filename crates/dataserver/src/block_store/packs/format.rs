@@ -93,8 +93,8 @@ impl Head {
             offset,
             self.checksum,
         ];
-        for (number, into) in rest.iter().zip(bytes[16..].chunks_exact_mut(4)) {
-            into.copy_from_slice(&number.to_le_bytes());
+        for (number, into) in rest.iter().zip(bytes[16..].as_chunks_mut().0) {
+            *into = number.to_le_bytes();
         }
         seal(&mut bytes);
         bytes
@@ -175,8 +175,8 @@ pub(super) fn footer(heads: &[u8], end: u32, nonce: u64) -> Vec<u8> {
     let mut trailer = [0; TRAILER];
     trailer[..8].copy_from_slice(&nonce.to_le_bytes());
     let numbers = [(heads.len() / HEAD) as u32, end, crc32c::crc32c(heads)];
-    for (number, into) in numbers.iter().zip(trailer[8..].chunks_exact_mut(4)) {
-        into.copy_from_slice(&number.to_le_bytes());
+    for (number, into) in numbers.iter().zip(trailer[8..].as_chunks_mut().0) {
+        *into = number.to_le_bytes();
     }
     seal(&mut trailer[..TRAILER - 4]);
     trailer[TRAILER - 4..].copy_from_slice(&END_MAGIC);
@@ -204,7 +204,9 @@ pub(super) fn read_footer(
         return Ok(None);
     }
     let heads: Option<Vec<Head>> = heads
-        .chunks_exact(HEAD)
+        .as_chunks::<HEAD>()
+        .0
+        .iter()
         .map(|bytes| Head::decode(bytes, pack, nonce))
         .collect();
     Ok(heads

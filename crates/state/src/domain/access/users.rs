@@ -116,7 +116,7 @@ pub(crate) fn change<T: Tables>(
         tables,
         name,
         found.as_ref(),
-        Some(&user).filter(|_| *change != UserChange::Delete),
+        (*change != UserChange::Delete).then_some(&user),
     )?;
     Ok(Ok(Outcome::Changed))
 }

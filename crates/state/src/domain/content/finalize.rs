@@ -461,12 +461,7 @@ pub(crate) fn put_version<T: Tables>(
         Successor::Rewritten | Successor::Modified => tables.put_entry(directory, &name, &entry)?,
     }
     let is_unnoticed = matches!(successor, Successor::Rewritten) && context.format >= WITH_ALIGNMENT;
-    add_totals(
-        tables,
-        directory,
-        growth,
-        Some(context.time).filter(|_| !is_unnoticed),
-    )
+    add_totals(tables, directory, growth, (!is_unnoticed).then_some(context.time))
 }
 
 /// Moves the old version of a file to the history, and returns the `Origin` for the new version.

@@ -160,7 +160,7 @@ impl Bucket {
             let page = self.storage.reader().read(|view| {
                 let question = Question {
                     at: (!with_versions).then_some(Stamp::PRESENT),
-                    view: Some(View::of(view, &bucket)?).filter(|_| with_versions),
+                    view: with_versions.then_some(View::of(view, &bucket)?),
                     after: after.clone(),
                     records: 5,
                     ..objects::question("", "", limit)
