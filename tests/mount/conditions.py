@@ -10,7 +10,7 @@ import time
 from errno import EACCES, EIO, EPERM
 
 from harness import EVENTUALLY, EXCHANGE, FOR_ALL_USERS, Mount, as_user, check, local, main, need_root, opened, refused, remote
-from harness import ACCESS, USER, acl, rename, repeating, together, until
+from harness import ACCESS, USER, acl, copy_file_range, rename, repeating, together, until
 
 ROUNDS = 8
 OTHER = 1002
@@ -131,7 +131,7 @@ def a_write_clears_a_setuid_bit_that_the_mount_has_not_seen(a, b):
 def so_does_each_other_change_of_the_content(a, b):
     (a / "source").write_text("other")
     with opened(a / "source") as source:
-        for n, call in enumerate([lambda f: os.ftruncate(f, 1), lambda f: os.posix_fallocate(f, 0, 9), lambda f: os.copy_file_range(source, f, 5, 0, 0)]):
+        for n, call in enumerate([lambda f: os.ftruncate(f, 1), lambda f: os.posix_fallocate(f, 0, 9), lambda f: copy_file_range(source, f, 5)]):
             with opened(a / str(n)) as file:
                 (b / str(n)).chmod(0o4755)
                 os.setxattr(b / str(n), "security.capability", struct.pack("<5I", 0x02000001, 1 << 13, 0, 0, 0))

@@ -162,6 +162,10 @@ def libc(name, *arguments):
     return result
 
 
+def copy_file_range(source, target, length):
+    return libc("copy_file_range", source, None, target, None, ctypes.c_size_t(length), 0)
+
+
 def rename(source, target, flags):
     libc("renameat2", AT_FDCWD, bytes(source), AT_FDCWD, bytes(target), flags)
 

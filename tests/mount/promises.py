@@ -16,7 +16,7 @@ from errno import E2BIG, EAGAIN, EDQUOT, EEXIST, EISDIR, ENAMETOOLONG, ENODATA, 
 
 import programs
 from harness import KIB, MIB, ask, check, ended, local, main, minfs, opened, python, refused, remote, run, together, until
-from harness import EVENTUALLY, EXCHANGE, NOREPLACE, rename, s3, sync, write_durably
+from harness import EVENTUALLY, EXCHANGE, NOREPLACE, copy_file_range, rename, s3, sync, write_durably
 
 
 def content(size, seed=1):
@@ -322,7 +322,7 @@ def copy_file_range_shares_blocks(a, b):
     expected = content(8 * MIB + 5)
     write_durably(a / "f", expected)
     with opened(a / "f") as source, opened(a / "copy") as target:
-        while os.copy_file_range(source, target, 1 << 30):
+        while copy_file_range(source, target, 1 << 30):
             pass
     assert blocks_of(a / "copy")[:2] == blocks_of(a / "f")[:2] != []
     with opened(a / "f") as source:

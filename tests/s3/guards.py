@@ -22,7 +22,7 @@ import zlib
 import botocore.auth
 from behaviour import ENDPOINT, MIB, S3, content, keys, main, put, refused
 from botocore.awsrequest import AWSRequest
-from protocol import KEY, ONCE, V4, presigned, send, unsigned
+from protocol import KEY, ONCE, V4, post, presigned, send, unsigned
 
 HOST = urllib.parse.urlsplit(ENDPOINT)
 FORM = {"Content-Type": "multipart/form-data; boundary=x"}
@@ -268,6 +268,31 @@ def test_each_key_is_listed_in_valid_xml(bucket):
         assert found == shown, (query, found)
     assert S3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "a\r"}]})["Deleted"] == [{"Key": "a\r"}]
     assert "a\r" not in keys(bucket)[0]
+
+
+def test_each_answer_can_quote_a_control_character(bucket):
+    def text(method, path, element, body=b""):
+        answer = send(method, f"{bucket}{path}", {"Content-MD5": base64.b64encode(hashlib.md5(body).digest()).decode()}, body)
+        assert answer.status < 500, (path, answer.body)
+        return xml.etree.ElementTree.fromstring(answer.body).findtext(".//{*}" + element)
+
+    upload = S3.create_multipart_upload(Bucket=bucket, Key="\x01")["UploadId"]
+    etag = S3.upload_part(Bucket=bucket, Key="\x01", UploadId=upload, PartNumber=1, Body=b"x")["ETag"]
+    parts = f"<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part></CompleteMultipartUpload>"
+    cors = b"<CORSRule><ID>&#1;</ID><AllowedMethod>GET</AllowedMethod><AllowedOrigin>*</AllowedOrigin></CORSRule>"
+    assert send("PUT", f"{bucket}?cors", body=b"<CORSConfiguration>" + cors + b"</CORSConfiguration>").status == 200
+    for request in [
+        ("GET", f"/%01?uploadId={upload}", "Key"),
+        ("GET", "?uploads&key-marker=a&upload-id-marker=%01", "UploadIdMarker"),
+        ("POST", f"/%01?uploadId={upload}", "Key", parts.encode()),
+        ("GET", "?list-type=2&start-after=%01", "StartAfter"),
+        ("GET", "?cors", "ID"),
+        ("POST", "?delete", "Key", b"<Delete><Object><Key>&#1;</Key></Object></Delete>"),
+    ]:
+        assert text(*request) == "\ufffd", request
+    assert text("GET", "/%01", "Code") == "NoSuchKey"
+    assert text("PUT", "/k?%01", "Code") == "NotImplemented"
+    assert 400 <= post(bucket, {"key": "k"}, free={"key": "\x01"}).status < 500
 
 
 # --- Quotas ---

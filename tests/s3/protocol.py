@@ -332,7 +332,8 @@ def test_headers_are_stored_as_they_come(bucket):
     put(bucket, "plain")
     replace = {"x-amz-copy-source": f"{bucket}/plain", "x-amz-metadata-directive": "REPLACE"}
     assert send("PUT", f"{bucket}/copy", headers | replace).status == 200
-    assert post(bucket, headers | {"key": "form"}).status == 204
+    answer = post(bucket, headers | {"key": "form"})
+    assert answer.status == 204, answer.body
     begun = xml.etree.ElementTree.fromstring(send("POST", f"{bucket}/parts?uploads", headers).body)
     upload = {"Bucket": bucket, "Key": "parts", "UploadId": begun.findtext("{*}UploadId")}
     etag = S3.upload_part(**upload, PartNumber=1, Body=b"x")["ETag"]

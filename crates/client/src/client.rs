@@ -577,7 +577,7 @@ fn request_id() -> Result<MetadataValue<Ascii>> {
 
 /// Converts a token to a gRPC header value, marked as sensitive to keep it out of logs.
 fn token_value(token: &Token) -> Option<MetadataValue<Ascii>> {
-    let mut value = MetadataValue::try_from(token.latest()).ok()?;
+    let mut value = MetadataValue::try_from(token.latest().as_bytes()).ok()?;
     value.set_sensitive(true);
     Some(value)
 }

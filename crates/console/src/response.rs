@@ -102,7 +102,7 @@ pub(crate) fn redirect(to: &str) -> Response {
 
 /// Sets a response header. An invalid value, such as one with a line break, is skipped.
 pub(crate) fn set(response: &mut Response, name: HeaderName, value: &str) {
-    if let Ok(value) = HeaderValue::from_str(value) {
+    if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
         response.headers_mut().insert(name, value);
     }
 }

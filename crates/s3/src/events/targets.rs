@@ -281,7 +281,7 @@ impl Target {
             // As in MinIO, a token that contains a space is assumed to begin with its authentication scheme, such as
             // `Basic`.
             request = match token.contains(' ') {
-                true => request.header("authorization", token),
+                true => request.header("authorization", token.as_bytes()),
                 false => request.bearer_auth(token),
             };
         }

@@ -7,7 +7,7 @@ use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
 use crate::handlers::authorizer::Authorizer;
 use crate::handlers::call::{ANY_OWNER, Call};
 use crate::handlers::errors::{custom_error, not_implemented};
-use crate::handlers::fields::{owner, text_of};
+use crate::handlers::fields::{for_xml, owner, text_of};
 use crate::policy::access::AccessDocument;
 use crate::policy::acl::{self, Acl, ObjectAcl};
 use crate::policy::actions::Action;
@@ -258,6 +258,7 @@ fn grants_of(acl: Acl, owner: &str, bucket_owner: &str) -> Grants {
             acl::Grantee::User(name) => Some(name),
             acl::Grantee::Everybody | acl::Grantee::Users | acl::Grantee::LogDelivery => None,
         };
+        let id = id.map(for_xml);
         let name = PERMISSIONS.into_iter().find(|(known, ..)| *known == permission);
         Grant {
             grantee: Some(Grantee {

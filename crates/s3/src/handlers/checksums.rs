@@ -59,7 +59,7 @@ pub(crate) fn checksum_headers(checksum: Option<StoredChecksum>) -> HeaderMap {
     let mut headers = HeaderMap::new();
     if let Some(checksum) = checksum
         && let Ok(name) = HeaderName::try_from(format!("x-amz-checksum-{}", checksum.algorithm))
-        && let Ok(value) = HeaderValue::from_str(&checksum.value)
+        && let Ok(value) = HeaderValue::from_bytes(checksum.value.as_bytes())
     {
         headers.insert(name, value);
         headers.insert(

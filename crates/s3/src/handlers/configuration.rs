@@ -5,11 +5,13 @@ use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use time::{OffsetDateTime, UtcOffset};
 
 use crate::handlers::call::Call;
 use crate::handlers::errors::custom_error;
 use crate::handlers::extensions::{MoreElements, response_with};
+use crate::handlers::fields::for_xml;
 use crate::store::buckets;
 use crate::store::clock::new_id;
 use crate::store::rules::{MAX_RULES, RawRules};
@@ -22,6 +24,21 @@ const MAX_CORS_RULES: usize = 100;
 pub(crate) fn translated<T: DeserializeOwned>(from: impl Serialize) -> S3Result<T> {
     let translated = serde_json::to_value(from).and_then(serde_json::from_value);
     translated.map_err(|why| s3_error!(MalformedXML, "the configuration is not understood: {why}"))
+}
+
+/// Converts a stored configuration into its s3s type, with texts that XML can hold.
+fn for_response<T: DeserializeOwned>(stored: impl Serialize) -> S3Result<T> {
+    fn clean(value: &mut Value) {
+        match value {
+            Value::String(text) => *text = for_xml(std::mem::take(text)),
+            Value::Array(items) => items.iter_mut().for_each(clean),
+            Value::Object(fields) => fields.values_mut().for_each(clean),
+            Value::Null | Value::Bool(_) | Value::Number(_) => (),
+        }
+    }
+    let mut value = translated(stored)?;
+    clean(&mut value);
+    translated(value)
 }
 
 /// Defines the GET handlers for unsupported bucket settings. Clients query these settings before they start their work,
@@ -52,7 +69,7 @@ pub(crate) async fn get_bucket_cors(
         .cors;
     let cors = cors.ok_or_else(|| s3_error!(NoSuchCORSConfiguration, "the bucket has no CORS rules"))?;
     Ok(S3Response::new(GetBucketCorsOutput {
-        cors_rules: Some(translated(cors.cors_rules)?),
+        cors_rules: Some(for_response(cors.cors_rules)?),
     }))
 }
 
@@ -133,7 +150,7 @@ pub(crate) async fn get_bucket_lifecycle_configuration(
     };
     let output = GetBucketLifecycleConfigurationOutput {
         transition_default_minimum_object_size: Some(minimum_size(&lifecycle)),
-        rules: Some(translated(lifecycle.rules)?),
+        rules: Some(for_response(lifecycle.rules)?),
     };
     Ok(response_with(output, Some(more)))
 }

@@ -9,7 +9,7 @@ use crate::handlers::authorizer::{Authorizer, InBucket};
 use crate::handlers::call::Call;
 use crate::handlers::conditions::{if_match, seconds};
 use crate::handlers::errors::error;
-use crate::handlers::fields::is_true;
+use crate::handlers::fields::{for_xml, is_true};
 use crate::handlers::lock::BYPASS;
 use crate::policy::access::Verdict;
 use crate::policy::actions::Action;
@@ -108,8 +108,8 @@ pub(crate) async fn delete_objects(
             Ok(Deleted { marker, version }) => deleted.push(DeletedObject {
                 delete_marker: marker.then_some(true),
                 delete_marker_version_id: version.filter(|_| marker),
-                key: Some(object.key),
-                version_id: object.version_id,
+                key: Some(for_xml(object.key)),
+                version_id: object.version_id.map(for_xml),
             }),
             Err(failure) => errors.push(failed(object, &failure)),
         }
@@ -163,8 +163,8 @@ async fn delete_each(
 fn failed(object: ObjectIdentifier, failure: &S3Error) -> Error {
     Error {
         code: Some(failure.code().as_str().to_owned()),
-        key: Some(object.key),
-        message: failure.message().map(str::to_owned),
-        version_id: object.version_id,
+        key: Some(for_xml(object.key)),
+        message: failure.message().map(|text| for_xml(text.to_owned())),
+        version_id: object.version_id.map(for_xml),
     }
 }

@@ -8,6 +8,7 @@ use minfs_client::files::TransferError;
 use minfs_client::{Error, Reason};
 use s3s::{S3Error, S3ErrorCode, s3_error};
 
+use crate::handlers::fields::for_xml;
 use crate::store::error::StoreError;
 
 /// Creates an S3 error with a human-readable message.
@@ -20,6 +21,14 @@ pub(crate) fn custom_error(code: &'static str, status: StatusCode, message: impl
     let mut custom = error(S3ErrorCode::Custom(code.into()), message);
     custom.set_status_code(status);
     custom
+}
+
+/// Returns the error with a message that s3s can write as XML.
+pub(crate) fn writable(mut failure: S3Error) -> S3Error {
+    if let Some(message) = failure.message() {
+        failure.set_message(for_xml(message.to_owned()));
+    }
+    failure
 }
 
 /// Returns the error for an S3 feature that this gateway does not support. `docs/reference/s3.md` gives the reasons.
@@ -68,7 +77,7 @@ impl From<StoreError> for S3Error {
 fn headers_of_marker(id: &str) -> HeaderMap {
     let headers = [("x-amz-delete-marker", "true"), ("x-amz-version-id", id)];
     let headers = headers.into_iter().filter_map(|(name, value)| {
-        let value = HeaderValue::from_str(value).ok()?;
+        let value = HeaderValue::from_bytes(value.as_bytes()).ok()?;
         Some((HeaderName::from_static(name), value))
     });
     headers.collect()

@@ -61,6 +61,15 @@ pub(crate) fn is_forbidden_in_xml(c: char) -> bool {
     c < ' ' && !matches!(c, '\t' | '\n' | '\r') || matches!(c, '\u{fffe}' | '\u{ffff}')
 }
 
+/// Replaces the characters that XML forbids. Each text of a user must pass through this before it goes into a response,
+/// because s3s refuses to write a response with a control character.
+pub(crate) fn for_xml(text: String) -> String {
+    match text.contains(is_forbidden_in_xml) {
+        true => text.replace(is_forbidden_in_xml, "\u{fffd}"),
+        false => text,
+    }
+}
+
 /// The prefix of a pagination marker whose key is percent-encoded.
 const ESCAPED_MARKER: &str = "\u{fffd}%";
 
@@ -104,16 +113,17 @@ impl Encoding {
     pub(crate) fn of(self, text: String) -> String {
         match self.0 {
             true => url_encoded(&text),
-            false => text,
+            false => for_xml(text),
         }
     }
 }
 
 /// Returns the `Owner` element of a response for the user `name`.
 pub(crate) fn owner(name: &str) -> Owner {
+    let name = Some(for_xml(name.to_owned()));
     Owner {
-        display_name: Some(name.to_owned()),
-        id: Some(name.to_owned()),
+        display_name: name.clone(),
+        id: name,
     }
 }
 

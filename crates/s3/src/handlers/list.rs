@@ -9,7 +9,7 @@ use s3s::{S3Request, S3Response, S3Result, s3_error};
 use crate::handlers::authorizer::Authorizer;
 use crate::handlers::call::Call;
 use crate::handlers::extensions::{ListedMetadata, response_with};
-use crate::handlers::fields::{Encoding, key_of_marker, last_modified, limit, owner, parameters_of};
+use crate::handlers::fields::{Encoding, for_xml, key_of_marker, last_modified, limit, owner, parameters_of};
 use crate::policy::actions::Action;
 use crate::store::attributes::{Attributes, etag_of};
 use crate::store::list::{self, ListParameters};
@@ -174,7 +174,7 @@ pub(crate) async fn list_objects_v2(
         key_count: i32::try_from(count).ok(),
         // Echo the token from the raw query, because s3s treats an empty parameter as missing.
         continuation_token: parameters_of(&request.uri)
-            .find_map(|(name, token)| (name == "continuation-token").then(|| token.into_owned())),
+            .find_map(|(name, token)| (name == "continuation-token").then(|| for_xml(token.into_owned()))),
         is_truncated: Some(listed.next.is_some()),
         next_continuation_token: listed.next.as_ref().map(token_of),
         contents: Some(listed.objects),

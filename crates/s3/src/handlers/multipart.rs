@@ -12,7 +12,7 @@ use crate::handlers::checksums::{checksum_fields, checksum_headers, checksums_in
 use crate::handlers::conditions::expected_by;
 use crate::handlers::content::Arriving;
 use crate::handlers::encryption::{encryption_headers, key_to_read, key_to_write};
-use crate::handlers::fields::{Encoding, key_of_marker, limit, owner, time_of_change};
+use crate::handlers::fields::{Encoding, for_xml, key_of_marker, limit, owner, time_of_change};
 use crate::handlers::properties::new_object;
 use crate::store::complete::{self, Completion, NamedPart};
 use crate::store::sealed::Unlocked;
@@ -50,7 +50,7 @@ pub(crate) async fn create_multipart_upload(
     let headers = encryption_headers(&call, &input.bucket, key.as_ref()).await;
     let output = CreateMultipartUploadOutput {
         bucket: Some(input.bucket),
-        key: Some(input.key),
+        key: Some(for_xml(input.key)),
         upload_id: Some(id),
         checksum_algorithm: input.checksum_algorithm,
         checksum_type: input.checksum_type,
@@ -114,7 +114,7 @@ pub(crate) async fn complete_multipart_upload(
     let output = CompleteMultipartUploadOutput {
         location: call.url_of(&request.headers, &input.bucket, &input.key),
         bucket: Some(input.bucket),
-        key: Some(input.key),
+        key: Some(for_xml(input.key)),
         e_tag: Some(ETag::Strong(stored.etag)),
         version_id: stored.version,
         checksum_crc32: sums.checksum_crc32,
@@ -164,8 +164,8 @@ pub(crate) async fn list_parts(
     let last = listed.last().and_then(|last| last.part_number);
     Ok(S3Response::new(ListPartsOutput {
         bucket: Some(input.bucket),
-        key: Some(input.key),
-        upload_id: Some(input.upload_id),
+        key: Some(for_xml(input.key)),
+        upload_id: Some(for_xml(input.upload_id)),
         part_number_marker: Some(after),
         next_part_number_marker: last.filter(|_| has_more),
         max_parts: Some(most),
@@ -174,8 +174,8 @@ pub(crate) async fn list_parts(
         owner: Some(owner(&name)),
         initiator: Some(initiator(&name)),
         storage_class: Some(StorageClass::from_static(StorageClass::STANDARD)),
-        checksum_algorithm: upload.algorithm.map(ChecksumAlgorithm::from),
-        checksum_type: upload.checksum_type.map(ChecksumType::from),
+        checksum_algorithm: upload.algorithm.map(|name| for_xml(name).into()),
+        checksum_type: upload.checksum_type.map(|name| for_xml(name).into()),
         ..ListPartsOutput::default()
     }))
 }
@@ -254,10 +254,10 @@ pub(crate) async fn list_multipart_uploads(
         encoding_type: input.encoding_type,
         is_truncated: Some(truncated),
         key_marker: Some(encoding.of(input.key_marker.unwrap_or_default())),
-        upload_id_marker: Some(input.upload_id_marker.unwrap_or_default()),
+        upload_id_marker: Some(for_xml(input.upload_id_marker.unwrap_or_default())),
         max_uploads: i32::try_from(most).ok(),
         next_key_marker: next_key_marker.map(|key| encoding.marker(key)),
-        next_upload_id_marker,
+        next_upload_id_marker: next_upload_id_marker.map(for_xml),
         prefix: input.prefix.map(|text| encoding.of(text)),
         uploads: Some(uploads),
         request_charged: None,
@@ -284,14 +284,14 @@ fn listed_upload(
     (algorithm, checksum_type, began, name): (Option<String>, Option<String>, u64, String),
 ) -> MultipartUpload {
     MultipartUpload {
-        checksum_algorithm: algorithm.map(ChecksumAlgorithm::from),
-        checksum_type: checksum_type.map(ChecksumType::from),
+        checksum_algorithm: algorithm.map(|name| for_xml(name).into()),
+        checksum_type: checksum_type.map(|name| for_xml(name).into()),
         initiated: Some(time_of_change(began)),
         initiator: Some(initiator(&name)),
         key: Some(key),
         owner: Some(owner(&name)),
         storage_class: Some(StorageClass::from_static(StorageClass::STANDARD)),
-        upload_id: Some(id),
+        upload_id: Some(for_xml(id)),
     }
 }
 

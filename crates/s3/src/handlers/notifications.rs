@@ -7,6 +7,7 @@ use s3s::{S3Request, S3Response, S3Result, s3_error};
 
 use crate::events::rules::{self, Rule};
 use crate::handlers::call::Call;
+use crate::handlers::fields::for_xml;
 use crate::store::buckets;
 use crate::store::error::StoreError;
 
@@ -20,7 +21,7 @@ pub(crate) async fn get_bucket_notification_configuration(
             .filter(|(_, text)| !text.is_empty());
         let parts = Vec::from_iter(parts.map(|(name, text)| FilterRule {
             name: Some(FilterRuleName::from_static(name)),
-            value: Some(text.clone()),
+            value: Some(for_xml(text.clone())),
         }));
         QueueConfiguration {
             filter: (!parts.is_empty()).then_some(NotificationConfigurationFilter {
@@ -28,12 +29,12 @@ pub(crate) async fn get_bucket_notification_configuration(
                     filter_rules: Some(parts),
                 }),
             }),
-            queue_arn: match rule.target.starts_with("arn:") {
+            queue_arn: for_xml(match rule.target.starts_with("arn:") {
                 true => rule.target,
                 false => format!("arn:minio:sqs::{}:webhook", rule.target),
-            },
-            events: rule.events.into_iter().map(Event::from).collect(),
-            id: Some(rule.id),
+            }),
+            events: rule.events.into_iter().map(|name| for_xml(name).into()).collect(),
+            id: Some(for_xml(rule.id)),
         }
     };
     let rules = rules::of(&call.session.bucket_node(&request.input.bucket).await?);

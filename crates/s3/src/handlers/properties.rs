@@ -175,7 +175,10 @@ pub(crate) fn headers_of(attributes: &Attributes, key: &str) -> HeaderMap {
             .headers
             .get(name)
             .filter(|value| (name, value.as_str()) != ("x-amz-storage-class", "STANDARD"));
-        Some((HeaderName::from_static(name), HeaderValue::from_str(value?).ok()?))
+        Some((
+            HeaderName::from_static(name),
+            HeaderValue::from_bytes(value?.as_bytes()).ok()?,
+        ))
     });
     let mut headers: HeaderMap = stored.collect();
     let derived = key

@@ -171,7 +171,10 @@ async fn wanted_headers(
                 ));
             }
             let invalid = |_| s3_error!(InvalidArgument, "the parameter {name} has control characters");
-            headers.insert(header, HeaderValue::from_str(&value).map_err(invalid)?);
+            headers.insert(
+                header,
+                HeaderValue::from_bytes(value.as_bytes()).map_err(invalid)?,
+            );
         }
     }
     Ok(headers)

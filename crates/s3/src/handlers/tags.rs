@@ -8,7 +8,7 @@ use s3s::{S3Request, S3Response, S3Result, s3_error};
 
 use crate::handlers::authorizer::Authorizer;
 use crate::handlers::call::Call;
-use crate::handlers::fields::tags_in;
+use crate::handlers::fields::{for_xml, tags_in};
 use crate::policy::actions::Action;
 use crate::store::settings::bucket_attributes;
 use crate::store::{buckets, fields};
@@ -60,8 +60,8 @@ fn tags_of(tagging: Tagging, most: usize) -> S3Result<BTreeMap<String, String>> 
 
 fn tag_set(tags: BTreeMap<String, String>) -> TagSet {
     let tag = |(name, value)| Tag {
-        key: Some(name),
-        value: Some(value),
+        key: Some(for_xml(name)),
+        value: Some(for_xml(value)),
     };
     tags.into_iter().map(tag).collect()
 }

@@ -7,7 +7,7 @@ use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
 
 use crate::handlers::authorizer::Authorizer;
 use crate::handlers::extensions::{ListedMetadata, MoreElements, response_with};
-use crate::handlers::fields::{Encoding, key_of_marker, last_modified, owner, time_of_marker};
+use crate::handlers::fields::{Encoding, for_xml, key_of_marker, last_modified, owner, time_of_marker};
 use crate::handlers::list::page_of;
 use crate::policy::actions::Action;
 use crate::store::attributes::{Attributes, etag_of};
@@ -51,7 +51,7 @@ pub(crate) async fn list_object_versions(
         max_keys: Some(wanted.limit),
         prefix: Some(encoding.of(wanted.prefix)),
         key_marker: Some(encoding.of(input.key_marker.unwrap_or_default())),
-        version_id_marker: input.version_id_marker,
+        version_id_marker: input.version_id_marker.map(for_xml),
         next_key_marker: marker.as_ref().map(|(key, _)| encoding.marker(key.clone())),
         // Always use the stamp-based id as the marker. The id `null` could refer to a different version once the
         // present `null` version is deleted.

@@ -80,7 +80,7 @@ pub(crate) fn add_headers_of_query(uri: &Uri, headers: &mut HeaderMap) -> S3Resu
         if is_of_url || of_nothing.is_some_and(|checksum| checksum.value == value) {
             continue;
         }
-        let value = HeaderValue::from_str(&value)
+        let value = HeaderValue::from_bytes(value.as_bytes())
             .map_err(|_| s3_error!(InvalidArgument, "the parameter {name} has control characters"))?;
         let is_meaningful = is_meaningful(header.as_str());
         if *headers.entry(header).or_insert_with(|| value.clone()) != value && is_meaningful {

@@ -53,7 +53,7 @@ fn rule_for<'c>(cors: &'c Cors, origin: &str, method: &str, headers: &str) -> Op
 }
 
 fn set(headers: &mut HeaderMap, name: HeaderName, value: &str) {
-    if let Ok(value) = HeaderValue::from_str(value) {
+    if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
         headers.insert(name, value);
     }
 }

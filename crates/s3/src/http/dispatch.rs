@@ -10,6 +10,7 @@ use s3s::{Body, HttpResponse, S3, S3Request, S3Response, S3Result, s3_error};
 use crate::handlers;
 use crate::handlers::authorizer::Authorizer;
 use crate::handlers::call::{Call, Trailers};
+use crate::handlers::errors::writable;
 use crate::handlers::facts::{Facts, Peer};
 use crate::http::gateway::Gateway;
 use crate::http::host::is_virtual_host;
@@ -45,9 +46,13 @@ pub(crate) fn dispatcher(gateway: &Arc<Gateway>) -> S3Service {
 
 /// Passes a request to an s3s service, and returns the response.
 pub(crate) async fn answer_of(service: &S3Service, request: Request<Body>) -> S3Result<HttpResponse> {
+    // s3s fails only if it cannot write one of its own refusals, because the message quotes the request.
     service.call(request).await.map_err(|failure| {
-        log::error!("an answer could not be written: {failure:?}");
-        s3_error!(InternalError, "the answer could not be written")
+        log::debug!("a refusal could not be written: {failure:?}");
+        s3_error!(
+            InvalidArgument,
+            "the request is not valid, and has a control character"
+        )
     })
 }
 
@@ -118,16 +123,19 @@ macro_rules! requests {
         impl S3 for Handlers {
             $(
                 async fn $name(&self, mut request: S3Request<$input>) -> S3Result<S3Response<$output>> {
-                    let caller = self.begin(&mut request, stringify!($input))?;
-                    $(
-                        let named = std::mem::take(&mut request.input.$named);
-                        request.input.$named = caller.meant_key(&request.input.bucket, named).await?;
-                    )?
-                    $(
-                        let key = None$(.or(Some(request.input.$key.as_str())))?;
-                        let caller = &caller.allow(Action::$action, &request.input.bucket, key).await?;
-                    )?
-                    handlers::$module::$name(caller, request).await
+                    let answer = async {
+                        let caller = self.begin(&mut request, stringify!($input))?;
+                        $(
+                            let named = std::mem::take(&mut request.input.$named);
+                            request.input.$named = caller.meant_key(&request.input.bucket, named).await?;
+                        )?
+                        $(
+                            let key = None$(.or(Some(request.input.$key.as_str())))?;
+                            let caller = &caller.allow(Action::$action, &request.input.bucket, key).await?;
+                        )?
+                        handlers::$module::$name(caller, request).await
+                    };
+                    answer.await.map_err(writable)
                 }
             )*
         }

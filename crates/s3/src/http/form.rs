@@ -432,7 +432,10 @@ impl Form {
                 }
                 _ => continue,
             };
-            let (Ok(header), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) else {
+            let (Ok(header), Ok(value)) = (
+                HeaderName::try_from(name),
+                HeaderValue::from_bytes(value.as_bytes()),
+            ) else {
                 return Err(s3_error!(InvalidArgument, "the field {name} cannot be a header"));
             };
             headers.insert(header, value);

@@ -92,7 +92,7 @@ impl Claim {
         let names = self.signed_headers;
         let value =
             format!("AWS4-HMAC-SHA256 Credential={credential}, SignedHeaders={names}, Signature={signature}");
-        let value = HeaderValue::try_from(value).map_err(S3Error::internal_error)?;
+        let value = HeaderValue::from_bytes(value.as_bytes()).map_err(S3Error::internal_error)?;
         request.headers.insert(header::AUTHORIZATION, value);
         Ok(())
     }

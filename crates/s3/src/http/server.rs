@@ -18,6 +18,7 @@ use s3s::{Body, HttpResponse};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep};
 
+use crate::handlers::errors::writable;
 use crate::handlers::facts::Peer;
 use crate::http::admission::operation_of;
 use crate::http::answers;
@@ -193,7 +194,7 @@ impl Handler {
         {
             connection.mark_verified();
         }
-        if let Ok(id) = HeaderValue::from_str(&id) {
+        if let Ok(id) = HeaderValue::from_bytes(id.as_bytes()) {
             answer.headers_mut().insert("x-amz-request-id", id);
         }
         answer
@@ -201,7 +202,7 @@ impl Handler {
 }
 
 fn refused(failure: s3s::S3Error) -> HttpResponse {
-    failure.to_http_response().unwrap_or_else(|_| {
+    writable(failure).to_http_response().unwrap_or_else(|_| {
         let mut answer = HttpResponse::new(Body::empty());
         *answer.status_mut() = http::StatusCode::INTERNAL_SERVER_ERROR;
         answer

@@ -18,6 +18,7 @@ use s3s::{Body, HttpResponse, S3Request, S3Response, S3Result, s3_error};
 use crate::handlers::authorizer::not_public;
 use crate::handlers::configuration::parse_lifecycle;
 use crate::handlers::content::{Announced, SHA256, SHA256_OF_NOTHING, whole_body};
+use crate::handlers::errors::writable;
 use crate::handlers::extensions::MoreElements;
 use crate::handlers::fields::text_of;
 use crate::handlers::properties::{STORED_HEADERS, protect_encoded_words};
@@ -240,6 +241,12 @@ impl S3Route for Verified {
     }
 
     async fn call(&self, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
+        self.answer(request).await.map_err(writable)
+    }
+}
+
+impl Verified {
+    async fn answer(&self, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
         let credentials = request.credentials.as_ref().or(self.credentials.as_ref());
         let user = self.caller.verified(credentials)?;
         if self.caller.is_proven() {

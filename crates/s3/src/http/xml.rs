@@ -44,7 +44,7 @@ fn check_limit(found: usize, most: usize, what: &str) -> S3Result<()> {
     }
 }
 
-/// Escapes carriage returns in a response, and replaces the characters that XML 1.0 forbids. s3s writes both unchanged.
+/// Escapes carriage returns in a response, and replaces the characters that XML 1.0 forbids in the elements that we add.
 /// A parser would read a carriage return as a line feed, and would reject the whole response because of one forbidden
 /// character.
 pub(crate) fn make_well_formed(answer: &mut Body) {
