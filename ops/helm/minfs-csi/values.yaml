@@ -55,7 +55,7 @@ snapshotClass:
   name: ""
 
 sidecars:
-  provisioner: registry.k8s.io/sig-storage/csi-provisioner:v6.3.0
-  resizer: registry.k8s.io/sig-storage/csi-resizer:v2.2.0
-  snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.6.0
+  provisioner: registry.k8s.io/sig-storage/csi-provisioner:v6.4.1
+  resizer: registry.k8s.io/sig-storage/csi-resizer:v2.3.1
+  snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.7.1
   registrar: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.15.0
