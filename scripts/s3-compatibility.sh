@@ -408,7 +408,7 @@ for number in {1..50}; do echo "$number" >"$files/a/$number.txt"; done
 start_gateway
 
 s3s_e2e_version=0.17.0
-hadoop_version=3.5.0
+hadoop_version=3.4.3
 object_store_version="$(sed -n '/^name = "object_store"$/{n; s/.*"\(.*\)"/\1/p}' "$root/Cargo.lock")"
 version_of() { "$@" 2>&1 | head -n 1 | grep -o '[0-9][0-9.]*[0-9]' | head -n 1; }
 package() { "$programs/$1/bin/pip" show "$2" 2>/dev/null | sed -n 's/^Version: //p'; }

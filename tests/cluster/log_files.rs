@@ -79,7 +79,7 @@ async fn sighup_reopens_the_log_file_and_no_line_is_lost() {
     eventually("the DataServer logs", async || ds_log.exists()).await;
     let client = cluster.client(0).await;
     let busy = tokio::spawn(async move {
-        for n in 0.. {
+        for n in 0..=u32::MAX {
             client.create(&format!("/{n}"), FileType::File).await.unwrap();
         }
     });

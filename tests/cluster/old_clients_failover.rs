@@ -103,7 +103,7 @@ impl OldClient {
 
     /// Creates, reads and deletes files in an endless loop.
     async fn work(mut self, number: usize) {
-        for n in 0.. {
+        for n in 0..=u32::MAX {
             let path = format!("/{number}-{n}");
             self.call("create", true, async |meta| {
                 let r#type = FileType::File as i32;

@@ -262,7 +262,7 @@ impl Attacker {
     fn take(&self, count: usize) -> bool {
         let less = |left: u64| left.checked_sub(count as u64);
         self.left
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, less)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, less)
             .is_ok()
     }
 }

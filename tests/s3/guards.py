@@ -291,7 +291,7 @@ def test_each_answer_can_quote_a_control_character(bucket):
     ]:
         assert text(*request) == "\ufffd", request
     assert text("GET", "/%01", "Code") == "NoSuchKey"
-    assert text("PUT", "/k?%01", "Code") == "NotImplemented"
+    assert text("PUT", "/k?a%01", "Code") == "NotImplemented"
     assert 400 <= post(bucket, {"key": "k"}, free={"key": "\x01"}).status < 500
 
 

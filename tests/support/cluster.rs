@@ -11,7 +11,6 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
@@ -896,7 +895,11 @@ impl Port {
                 .write(true)
                 .open(locks.join(number.to_string()))
                 .unwrap();
-            let free = lock.try_lock().is_ok() && TcpListener::bind(("0.0.0.0", number)).is_ok();
+            // The probe must not listen: a child that another test forks meanwhile holds it until its `exec`, and
+            // would keep a server off the port.
+            let probe = tokio::net::TcpSocket::new_v4().unwrap();
+            probe.set_reuseaddr(true).unwrap();
+            let free = lock.try_lock().is_ok() && probe.bind(([0, 0, 0, 0], number).into()).is_ok();
             free.then_some(lock)
         };
         for _ in 0..1000 {

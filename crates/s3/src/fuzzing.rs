@@ -42,13 +42,8 @@ fn form(data: &[u8]) {
         block_on(form.body(|_| true, stream::empty()).try_collect()).expect("it is in memory");
     let written = written.concat();
     let (again, _) = Form::parse(&written, "x").expect("a form that was written can be read");
-    // The serialized form contains no file name, so `${filename}` expands to nothing.
-    let fields = form
-        .fields
-        .iter()
-        .map(|(name, value)| (name.clone(), value.replace("${filename}", "")));
     if let Ok(again) = again {
-        assert_eq!(again.fields, fields.collect::<Vec<_>>());
+        assert_eq!(again.fields, form.fields);
     }
     // The parsed fields must not depend on how much of the file has arrived.
     let (early, _) = Form::parse(&data[..data.len() - file.len()], "x").expect("the file has begun");

@@ -4,8 +4,8 @@
 //!
 //! A module imports only modules before it in this list.
 //!
-//! 1. `errors`: converts the errors of the store into S3 errors
-//! 2. `fields`: the fields that many requests and responses share
+//! 1. `fields`: the fields that many requests and responses share
+//! 2. `errors`: converts the errors of the store into S3 errors
 //! 3. `call`: the context that a handler gets in addition to the request
 //! 4. `checksums`: checksums in headers and in XML
 //! 5. `conditions`: conditional requests and byte ranges
