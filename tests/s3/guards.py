@@ -290,6 +290,7 @@ def test_each_answer_can_quote_a_control_character(bucket):
         ("POST", "?delete", "Key", b"<Delete><Object><Key>&#1;</Key></Object></Delete>"),
     ]:
         assert text(*request) == "\ufffd", request
+    assert texts("?prefix=%01", "Prefix") == ["\ufffd"]
     assert text("GET", "/%01", "Code") == "NoSuchKey"
     assert text("PUT", "/k?a%01", "Code") == "NotImplemented"
     assert 400 <= post(bucket, {"key": "k"}, free={"key": "\x01"}).status < 500

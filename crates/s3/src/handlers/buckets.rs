@@ -8,7 +8,7 @@ use s3s::{S3Request, S3Response, S3Result, s3_error};
 use crate::handlers::acl::{acl_in, acl_in_the_way, for_bucket, resolved};
 use crate::handlers::authorizer::Authorizer;
 use crate::handlers::call::Call;
-use crate::handlers::fields::{owner, time_of_change};
+use crate::handlers::fields::{for_xml, owner, time_of_change};
 use crate::handlers::policy::ownership_named;
 use crate::policy::access::AccessDocument;
 use crate::settings::DEFAULT_REGION;
@@ -55,7 +55,7 @@ pub(crate) async fn list_buckets(
         buckets: Some(buckets),
         continuation_token: last.filter(|_| has_more),
         owner: Some(owner(&call.session.user)),
-        prefix: input.prefix,
+        prefix: input.prefix.map(for_xml),
     }))
 }
 

@@ -2,11 +2,11 @@
 
 use http::{HeaderValue, StatusCode, header};
 use quick_xml::escape::escape;
-use s3s::HttpResponse;
+use s3s::{HttpResponse, S3ErrorCode};
 
-/// Returns the default message for an error code, for errors that s3s has written without a message.
-fn message_of(code: &str) -> &'static str {
-    match code {
+/// Returns the message for an error code, for errors that s3s has written without a message of their own.
+fn message_of(code: &str) -> Option<&'static str> {
+    Some(match code {
         "IncompleteBody" => "the content is shorter than Content-Length says",
         "InvalidBucketName" => {
             "the name of a bucket has only letters, digits, -, _ and ., and begins with a letter or a digit"
@@ -20,8 +20,8 @@ fn message_of(code: &str) -> &'static str {
         "MissingContentLength" => "the length of the content is missing",
         "MissingRequestBodyError" => "the request has no body",
         "SignatureDoesNotMatch" => "the signature does not match",
-        _ => "the request could not be carried out",
-    }
+        _ => return None,
+    })
 }
 
 /// Adds the request id to an error response, and a message if it has none. `host` is the `Host` header of the request.
@@ -37,8 +37,15 @@ pub(crate) fn complete(answer: &mut HttpResponse, id: &str, host: Option<&Header
     // Messages can quote object keys, and a key can contain characters that XML 1.0 forbids.
     let is_forbidden = |c: char| c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}');
     let mut text = text.replace(is_forbidden, "\u{fffd}");
+    let message = message_of(&code);
+    // The default messages of s3s are excerpts from the documentation of AWS, which do not name the cause.
+    let default = S3ErrorCode::from_bytes(code.as_bytes()).and_then(|code| code.default_message());
+    if let Some((default, message)) = default.zip(message) {
+        text = text.replacen(&*escape(default), message, 1);
+    }
     if !text.contains("<Message>") {
-        text = format!("{text}<Message>{}</Message>", message_of(&code));
+        let message = message.unwrap_or("the request could not be carried out");
+        text = format!("{text}<Message>{message}</Message>");
     }
     if code == "SignatureDoesNotMatch" {
         let host = String::from_utf8_lossy(host.map_or(b"", HeaderValue::as_bytes));

@@ -79,6 +79,8 @@ impl Gateway {
         config.put_object_max_size = None;
         config.custom_route_max_body_size = None;
         config.normalize_content_length = false;
+        // `signature` refuses a longer life, with a message that names the limit.
+        config.presigned_url_max_expires_secs = u32::MAX;
         // `admission` ignores the parameter `x-id`, so it must not select the operation.
         config.operation_id_routing = false;
         adjust(&mut config);
