@@ -18,7 +18,7 @@ fail() {
 
 # collect DIRECTORY. What belongs to root goes to system/, what belongs to the image's user to volume/.
 collect() {
-    local system="$1/system" file libraries libc=/lib
+    local system="$1/system" file libraries libc
     install -D --strip -t "$system/usr/bin" "$programs"/{minfs,metaserver,dataserver}
     install -d "$system/sbin"
     # For the commands and health checks of Compose files that were written for MinIO.
@@ -26,9 +26,13 @@ collect() {
     ln -sf minfs "$system/usr/bin/mc"
     ln -sf /usr/bin/minfs "$system/sbin/umount.fuse.minfs"
     mapfile -t libraries < <(ldd "$system"/usr/bin/* | sed -n 's|^\t[^/]*\(/.*\) (0x.*|\1|p' | sort -u)
+    libc="$(printf '%s\n' "${libraries[@]}" | sed -n 's|/libc\.so\.6$||p')"
     for file in "${libraries[@]}"; do
-        install -D "$file" "$system$file"
-        [[ "$file" != */libc.so.6 ]] || libc="${file%/*}"
+        # The image has no ld.so.cache, so the loader would not find a library of a compiler in /opt or /usr/local.
+        case "$file" in
+        */ld-linux*) install -D "$file" "$system$file" ;;
+        *) install -D -t "$system$libc" "$file" ;;
+        esac
     done
     # Before 2.34, glibc loads these to look up a host. The licences go with the libraries.
     for file in "$libc"/lib{nss_files,nss_dns,resolv}.so.2 /usr/share/doc/{libc6,libgcc-s1,ca-certificates}/copyright; do
