@@ -51,7 +51,8 @@ spec:
           {{- include "csi.unprivileged" . | nindent 10 }}
           resources: {{ toJson .Values.controller.resources }}
         {{- $sidecars := dict "provisioner" (list "--retry-interval-max=30s") "resizer" (list "--handle-volume-inuse-error=false") }}
-        {{- if .Values.snapshotClass.name }}{{ $_ := set $sidecars "snapshotter" list }}{{ end }}
+        {{- /* The driver has no group snapshots, so the snapshotter needs no rights for them. */}}
+        {{- if .Values.snapshotClass.name }}{{ $_ := set $sidecars "snapshotter" (list "--feature-gates=CSIVolumeGroupSnapshot=false") }}{{ end }}
         {{- range $sidecar, $args := $sidecars }}
         - name: csi-{{ $sidecar }}
           image: {{ get $.Values.sidecars $sidecar | quote }}
