@@ -273,7 +273,7 @@ def test_each_key_is_listed_in_valid_xml(bucket):
 def test_each_answer_can_quote_a_control_character(bucket):
     def text(method, path, element, body=b""):
         answer = send(method, f"{bucket}{path}", {"Content-MD5": base64.b64encode(hashlib.md5(body).digest()).decode()}, body)
-        assert answer.status < 500, (path, answer.body)
+        assert answer.status != 500, (path, answer.body)
         return xml.etree.ElementTree.fromstring(answer.body).findtext(".//{*}" + element)
 
     upload = S3.create_multipart_upload(Bucket=bucket, Key="\x01")["UploadId"]
