@@ -417,13 +417,13 @@ def test_each_error_has_a_message(bucket):
     assert unsigned("POST", f"/{bucket}", {"Content-Type": "multipart/form-data; boundary=a"}, b"b").status == 400
     answer = unsigned("GET", V4.generate_presigned_url("list_objects_v2", {"Bucket": bucket}), {"Host": "proxy<&>:81"})
     assert answer.code == "SignatureDoesNotMatch" and answer.message.endswith("proxy<&>:81"), answer.body
-    for answer, cause in [
+    for refusal, cause in [
         (answer, "the signature does not match: check"), (send("GET", "-/k"), "the name of a bucket"),
         (send("GET", f"{bucket}/{'k' * 1025}"), "1024 bytes"), (send("PUT", f"{bucket}?tagging"), "has no body"),
         (send("PUT", f"{bucket}?tagging", body=b"<Tagging/>"), "an XML element is missing"), (send("GET", "%ff/k"), "not UTF-8"),
         (unsigned("GET", V4.generate_presigned_url("list_objects_v2", {"Bucket": bucket}, ExpiresIn=10**6)), "7 days"),
     ]:
-        assert cause in answer.message, answer.message
+        assert cause in refusal.message, refusal.message
 
 
 def test_a_mistake_of_the_caller_is_no_error_of_the_server(_):
