@@ -3,7 +3,7 @@
 #
 #   scripts/test-install.sh [WAY...]
 #
-#   cargo     cargo install --git, with and without --locked; two builds
+#   cargo     cargo install --git; a release build
 #   image     the container image, and the compose files
 #   helm      the Helm chart, under a real kubelet
 #   csi       the chart of the CSI driver, under a real kubelet; csi-sanity

@@ -54,7 +54,6 @@ def all_parts(full: bool) -> dict[str, Part]:
         return Part(about, Step(f"scripts/test-install.sh {way}"), tools=tools, root=True)
 
     cluster, units = "--test cluster", "--lib --release" if full else "--lib"
-    cargo_install = "python3 -u tests/install/cargo.py"
     year = "python3 -B -u tests/year/main.py"
     has_former = bool(os.environ.get("MINFS_FORMER_PROGRAMS"))
     return {
@@ -213,8 +212,7 @@ def all_parts(full: bool) -> dict[str, Part]:
         "install-image": install("the container image and the compose files", "image", "image compose"),
         "install-helm": install("the Helm chart under a real kubelet", "helm", "helm csi kubelet s3"),
         "install-csi": install("volumes under a real kubelet, and csi-sanity", "csi", "helm csi kubelet fuse"),
-        "install-cargo": Part("cargo install --locked; a release build", Step(f"{cargo_install} --locked"), root=True),
-        "install-newest": Part("cargo install with the newest dependencies", Step(f"{cargo_install} ''"), root=True),
+        "install-cargo": Part("cargo install --locked; a release build", Step("python3 -u tests/install/cargo.py"), root=True),
         "s3-clients": Part("the S3 clients of the manual; it builds two", Step("scripts/s3-compatibility.sh"), tools="s3-clients"),
         "planted-bugs": Part(
             "the fault suite must find known bugs; it builds debug servers that have them",

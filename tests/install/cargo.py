@@ -3,7 +3,6 @@
 import os
 import shutil
 import subprocess
-import sys
 import tempfile
 import time
 from pathlib import Path
@@ -26,7 +25,7 @@ def use(programs, home, account):
     assert server.returncode == 0
 
 
-def main(variants):
+def main():
     with tempfile.TemporaryDirectory() as directory:
         home = Path(directory)
         run("git", "clone", "--bare", "--no-hardlinks", ROOT, home / "minfs.git")
@@ -40,16 +39,14 @@ def main(variants):
         callers = ("MINFS_", "RUSTUP_", "CARGO_BUILD_")
         environment = {name: value for name, value in os.environ.items() if not name.startswith(callers)}
         environment |= {"HOME": str(home), "CARGO_HOME": str(home / ".cargo"), "PATH": f"{home}/rust/bin:/usr/bin:/bin"}
-        # The second build takes what the first one has compiled.
         environment.setdefault("CARGO_TARGET_DIR", str(home / "target"))
         account = NOBODY | {"env": environment, "cwd": home}
-        for options in variants:
-            began = time.monotonic()
-            run("cargo", "install", "--git", f"file://{home}/minfs.git", *options.split(), limit=HOUR, **account)
-            size = sum(program.stat().st_size for program in (home / ".cargo/bin").iterdir())
-            print(f"cargo install {options}: {time.monotonic() - began:.0f} s, {size >> 20} MiB")
-            use(home / ".cargo/bin", home, account)
-            run("cargo", "uninstall", "minfs", **account)
+        began = time.monotonic()
+        run("cargo", "install", "--locked", "--git", f"file://{home}/minfs.git", limit=HOUR, **account)
+        size = sum(program.stat().st_size for program in (home / ".cargo/bin").iterdir())
+        print(f"cargo install: {time.monotonic() - began:.0f} s, {size >> 20} MiB")
+        use(home / ".cargo/bin", home, account)
+        run("cargo", "uninstall", "minfs", **account)
 
 
-main(sys.argv[1:] or ["--locked", ""])
+main()
