@@ -80,6 +80,7 @@ impl Fs {
             InodeKind::Past(directory) => return self.lookup_moment(directory, place).await,
             InodeKind::Link(_) => return Err(Errno::ENOTDIR),
         };
+        self.examine_ahead(&parent, &place.name);
         let child = self.child(&parent, &place.name).await;
         self.look_ahead(&parent);
         let node = match child {

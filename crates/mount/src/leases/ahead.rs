@@ -3,13 +3,17 @@
 //!
 //! A program walks a tree if it lists one directory after another, or looks up names in them as `git status` does. A single
 //! listing or path does not trigger prefetching, because unneeded leases delay the changes of other clients.
+//!
+//! `ls -l` and Python's `os.walk` look up each subdirectory of a listed directory. For them, only leases and attributes are
+//! prefetched.
 
 use std::collections::HashMap;
+use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fuser::FileType;
-use futures::future::{BoxFuture, FutureExt, Shared, join_all};
+use futures::future::{BoxFuture, FutureExt, OptionFuture, Shared, join_all};
 use minfs_client::proto::v1::LeaseManner;
 use minfs_leases::Mode;
 
@@ -17,7 +21,7 @@ use super::reads::SHORT_PAGE;
 use super::{Leases, PATIENCE, READ, State, Way};
 use crate::fs::Fs;
 use crate::inodes::{Address, ChildName};
-use crate::listing::PAGE;
+use crate::listing::{PAGE, ReaddirEntry};
 
 /// Visits to two directories count as a tree walk if they occur within this time.
 const RECENT: Duration = Duration::from_secs(1);
@@ -33,6 +37,9 @@ const NAMES: usize = 256;
 /// Lookups count as a tree walk after this many steps to a directory that is no child of the previous one.
 const SIDESTEPS: u32 = 2;
 
+/// Lookups are a weak sign of a walk, so they recall no lease of another mount.
+const IF_FREE: Way = (Mode::Read, LeaseManner::IfFree);
+
 #[derive(Default)]
 pub(super) struct Ahead {
     /// The running prefetches, keyed by the directory's inode.
@@ -41,6 +48,8 @@ pub(super) struct Ahead {
     listed: Option<(u64, Instant)>,
     /// The directory in which a program has last looked up its first name, and when.
     entered: Option<(u64, Instant)>,
+    /// The listed directory in which a program has last looked up a subdirectory without a lease, that name's inode, and when.
+    examined: Option<(u64, u64, Instant)>,
     /// How many directories in a row were entered from somewhere other than their parent.
     sidesteps: u32,
 }
@@ -74,6 +83,37 @@ impl State {
         self.ahead.sidesteps == SIDESTEPS
     }
 
+    /// Records a lookup of `name` in `parent`. If the program is looking up one subdirectory after another, returns those
+    /// near `name` that have no lease. They lie on both sides, because `os.walk` goes backwards.
+    fn next_to_examine(&mut self, parent: u64, name: &str) -> Option<Vec<u64>> {
+        let listed = self.cache.peek(parent).filter(|it| it.read.is_some())?;
+        let is_wanted = |entry: &&ReaddirEntry| {
+            entry.kind == FileType::Directory
+                && !self.is_valid(entry.number)
+                && !self.ahead.fetches.contains_key(&entry.number)
+                && !self.is_declined(entry.number, IF_FREE)
+        };
+        let number = listed.names.get(name)?.as_ref().filter(is_wanted)?.number;
+        let behind = listed.names.range::<str, _>((Included(name), Unbounded));
+        let before = listed.names.range::<str, _>((Unbounded, Excluded(name))).rev();
+        let sides: [Vec<_>; 2] = [behind.take(NAMES).collect(), before.take(NAMES).collect()];
+        let near = sides.into_iter().flat_map(|side| {
+            let entries = side.into_iter().filter_map(|(_, entry)| entry.as_ref());
+            entries.filter(is_wanted).take(MOST / 2).map(|entry| entry.number)
+        });
+        let near = near.take(self.room()).collect();
+        let (last_parent, last, at) = self.ahead.examined.replace((parent, number, Instant::now()))?;
+        (last_parent == parent && last != number && at.elapsed() < RECENT).then_some(near)
+    }
+
+    /// Returns how many more directories may be prefetched now.
+    fn room(&self) -> usize {
+        match self.cache.is_crowded() {
+            true => 0,
+            false => MOST - self.ahead.fetches.len(),
+        }
+    }
+
     /// Returns the directories that a walk visits after `directory`, which is the entry `name` in `parent`.
     fn next_of_walk(&self, directory: u64, parent: u64, name: &str, way: Way) -> Vec<u64> {
         let following = || self.directories_behind(parent, name);
@@ -92,12 +132,7 @@ impl State {
                 && !self.is_declined(*it, way)
                 && known.is_none_or(|it| !it.is_complete && it.listed.is_empty())
         };
-        let room = if self.cache.is_crowded() {
-            0
-        } else {
-            MOST - self.ahead.fetches.len()
-        };
-        next.take(2 * MOST).filter(is_new).take(room).collect()
+        next.take(2 * MOST).filter(is_new).take(self.room()).collect()
     }
 }
 
@@ -136,15 +171,37 @@ impl Fs {
                 .state()
                 .walks_by_lookup(directory.inode, self.inode_of(place.parent))
         {
-            // Lookups are a weak sign of a walk, so they recall no lease of another mount.
-            self.walk_ahead(directory, &place, (Mode::Read, LeaseManner::IfFree), SHORT_PAGE);
+            self.walk_ahead(directory, &place, IF_FREE, SHORT_PAGE);
+        }
+    }
+
+    /// Starts prefetching if the program is looking up the subdirectories of `parent`. Called before the lookup of `name`.
+    pub(crate) fn examine_ahead(self: &Arc<Self>, parent: &Address, name: &str) {
+        let mut state = self.leases.state();
+        if parent.is_present()
+            && let Some(next) = state.next_to_examine(parent.inode, name)
+        {
+            self.fetch_ahead(&mut state, parent, next, IF_FREE, None);
         }
     }
 
     fn walk_ahead(self: &Arc<Self>, directory: &Address, place: &ChildName, way: Way, names: usize) {
         let mut state = self.leases.state();
+        let next = state.next_of_walk(directory.inode, self.inode_of(place.parent), &place.name, way);
+        self.fetch_ahead(&mut state, directory, next, way, Some(names));
+    }
+
+    /// Fetches the lease, the attributes and the first `names` of each of `wanted`, which are in the tree of `directory`.
+    fn fetch_ahead(
+        self: &Arc<Self>,
+        state: &mut State,
+        directory: &Address,
+        wanted: Vec<u64>,
+        way: Way,
+        names: Option<usize>,
+    ) {
         let mut fetches = Vec::new();
-        for next in state.next_of_walk(directory.inode, self.inode_of(place.parent), &place.name, way) {
+        for next in wanted {
             let (fs, address) = (self.clone(), Address::of_directory(directory.tree, next));
             let fetch = async move {
                 // Request the lease only once. A speculative prefetch must not repeatedly disturb a client that is
@@ -153,7 +210,8 @@ impl Fs {
                     answered.await;
                 }
                 if fs.leases.state().is_valid(next) {
-                    let _ = tokio::join!(fs.fetch(&address), fs.fetch_page(&address, "", names));
+                    let page = names.map(|names| fs.fetch_page(&address, "", names));
+                    let _ = tokio::join!(fs.fetch(&address), OptionFuture::from(page));
                 }
                 fs.leases.state().ahead.fetches.remove(&next);
             };
