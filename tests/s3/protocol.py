@@ -385,6 +385,34 @@ def test_the_fields_of_a_form_are_carried_out(bucket):
     assert keys(bucket)[0] == [where["Key"]]
 
 
+def test_a_stored_form_is_answered_as_stored(bucket):
+    S3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    etag = f'"{hashlib.md5(b"hello").hexdigest()}"'
+    for key, shown in [("a <&> b", "a <&> b"), ("\x01", "\ufffd")]:
+        answer = post(bucket, {"key": key, "success_action_status": "201"})
+        assert answer.status == 201, answer.body
+        url = f"{ENDPOINT}/{bucket}/{urllib.parse.quote(key)}"
+        document = {element.tag: element.text for element in xml.etree.ElementTree.fromstring(answer.body)}
+        assert document == {"Location": url, "Bucket": bucket, "Key": shown, "ETag": etag}
+        version = S3.head_object(Bucket=bucket, Key=key)["VersionId"]
+        assert [answer.headers[name] for name in ("Location", "ETag", "x-amz-version-id")] == [url, etag, version]
+    for fields, status in [
+        ({"success_action_redirect": ""}, 204),
+        ({"success_action_redirect": "done.html", "success_action_status": "200"}, 200),
+        ({"success_action_status": "none"}, 204),
+        ({"redirect": "http://localhost/done", "success_action_status": "201"}, 303),
+    ]:
+        assert post(bucket, {"key": "k"} | fields).status == status, fields
+    answer = post(bucket, {"key": "\x01", "success_action_redirect": "http://localhost/done?a=b#top"})
+    assert answer.headers["Location"] == f"http://localhost/done?a=b&bucket={bucket}&key=%01&etag={urllib.parse.quote(etag)}#top"
+
+
+def test_an_object_without_parts_is_its_own_first_part(bucket):
+    stored = S3.put_object(Bucket=bucket, Key="k", Body=b"x", ChecksumAlgorithm="SHA256")
+    found = S3.get_object(Bucket=bucket, Key="k", PartNumber=1, ChecksumMode="ENABLED")
+    assert found["ChecksumSHA256"] == stored["ChecksumSHA256"]
+
+
 def test_many_parts_of_different_sizes(bucket):
     count, upload = int(os.environ.get("PARTS", "510")), {"Bucket": bucket, "Key": "k"}
     upload["UploadId"] = S3.create_multipart_upload(**upload)["UploadId"]

@@ -161,9 +161,17 @@ fn forwarded_scheme(headers: &HeaderMap) -> Option<&'static str> {
         .find(|scheme| scheme.eq_ignore_ascii_case(first))
 }
 
-/// Marks a form upload whose response redirects the browser to another page.
+/// The object that a form upload has stored. The handler attaches it to its response.
 #[derive(Clone)]
-pub(crate) struct Redirects;
+pub(crate) struct StoredForm {
+    pub(crate) bucket: String,
+    pub(crate) key: String,
+    /// The ETag, without quotes.
+    pub(crate) etag: String,
+    pub(crate) version: Option<String>,
+    /// The object's URL, if the request has named a host.
+    pub(crate) url: Option<String>,
+}
 
 /// The content of the file that was uploaded with a browser form.
 #[derive(Clone)]

@@ -226,6 +226,8 @@ fn wanted_checksum(
     number: Option<PartNumber>,
 ) -> HeaderMap {
     let checksum = match (number, part) {
+        // An object without parts is its own first part.
+        (Some(_), _) if object.attributes.part_sizes().is_empty() => object.checksum(),
         (Some(number), _) => object.attributes.part_checksum(number),
         (None, Some(_)) => None,
         (None, None) => object.checksum(),

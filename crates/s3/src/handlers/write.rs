@@ -1,13 +1,12 @@
 //! Puts objects, and appends to them.
 
 use http::Method;
-use http::header::LOCATION;
 use minfs_client::proto::object_keys::MAX_KEY_BYTES;
 use s3s::dto::*;
 use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 
 use crate::handlers::authorizer::Authorizer;
-use crate::handlers::call::{Call, FormFile, Redirects};
+use crate::handlers::call::{Call, FormFile, StoredForm};
 use crate::handlers::checksums::checksum_headers;
 use crate::handlers::conditions::expected_by;
 use crate::handlers::content::Arriving;
@@ -74,7 +73,6 @@ pub(crate) async fn put_object(
     if authorizer.facts.operation == "RenameObject" {
         return Box::pin(rename_object(authorizer, request)).await;
     }
-    let is_answered_here = request.method == Method::POST && request.extensions.get::<Redirects>().is_none();
     let (mut input, headers) = (request.input, &request.headers);
     if let Some(FormFile(file)) = request.extensions.get() {
         (input.body, input.content_length) = (Some(s3s::Body::from(file.clone()).into()), None);
@@ -117,15 +115,22 @@ pub(crate) async fn put_object(
         Some(offset) => Box::pin(append(&call, object, offset, content)).await,
     }?;
     let output = PutObjectOutput {
-        e_tag: Some(ETag::Strong(stored.etag)),
-        version_id: stored.version,
+        e_tag: Some(ETag::Strong(stored.etag.clone())),
+        version_id: stored.version.clone(),
         size: input.write_offset_bytes.and_then(|_| stored.size.try_into().ok()),
         ..PutObjectOutput::default()
     };
     let mut answer = checksum_headers(stored.checksum);
     answer.extend(encryption_headers(&call, &input.bucket, key.as_ref()).await);
-    if is_answered_here && let Some(url) = call.url_of(headers, &input.bucket, &input.key) {
-        answer.extend(url.parse().map(|url| (LOCATION, url)));
+    let mut response = S3Response::with_headers(output, answer);
+    if request.method == Method::POST {
+        response.extensions.insert(StoredForm {
+            url: call.url_of(headers, &input.bucket, &input.key),
+            bucket: input.bucket,
+            key: input.key,
+            etag: stored.etag,
+            version: stored.version,
+        });
     }
-    Ok(S3Response::with_headers(output, answer))
+    Ok(response)
 }

@@ -21,12 +21,13 @@ use s3s::stream::ByteStream;
 use s3s::xml::{Deserialize, Deserializer};
 use s3s::{Body, HttpResponse, S3Result, s3_error};
 
-use crate::handlers::call::{FormFile, Redirects};
+use crate::handlers::call::FormFile;
 use crate::handlers::content::{of_body, whole_body};
 use crate::handlers::properties::STORED_HEADERS;
 use crate::http::admission::{check_headers, check_query};
 use crate::http::caller::Caller;
 use crate::http::dispatch::{Admitted, NoHandlers, answer_of};
+use crate::http::form_answer;
 use crate::http::gateway::{Gateway, MAX_FORM};
 use crate::http::host::bucket_of;
 use crate::http::operations::{FORM, Operation, TAG_ELEMENTS};
@@ -45,9 +46,6 @@ const MAX_BEHIND: usize = 64 << 10;
 
 /// The fields of a signature of version 4.
 const SIGNATURE: [&str; 3] = ["x-amz-algorithm", "x-amz-credential", "x-amz-signature"];
-
-/// The form fields that name the page to which the browser is redirected after the upload.
-const REDIRECTS: [&str; 2] = ["success_action_redirect", "redirect"];
 
 /// Returns whether a request is a form upload. This must be true for every request that s3s treats as a form, because
 /// only [`answer`] makes s3s check the upload policy.
@@ -205,36 +203,13 @@ pub(crate) async fn answer(
         trailers: None,
         memory,
     };
-    if form
-        .fields
-        .iter()
-        .any(|(name, _)| REDIRECTS.contains(&name.as_str()))
-    {
-        parts.extensions.insert(Redirects);
-    }
     parts.extensions.insert(admitted);
     parts.extensions.insert(FormFile(file));
-    let is_for_s3s = |name: &str| {
-        ["key", "success_action_status"].contains(&name)
-            || REDIRECTS.contains(&name)
-            || name.starts_with("x-amz-meta-")
-    };
+    let is_for_s3s = |name: &str| name == "key" || name.starts_with("x-amz-meta-");
     let second = Request::from_parts(parts, form.body(is_for_s3s, stream::empty()));
     let mut answer = answer_of(dispatcher, second).await?;
     make_well_formed(answer.body_mut());
-    // s3s omits the quotes around the ETag in the redirect URL, so add them. The ETag is the last query parameter.
-    let redirect = answer
-        .headers()
-        .get(header::LOCATION)
-        .filter(|_| answer.status().is_redirection());
-    let quoted = redirect.and_then(|url| {
-        let (before, rest) = url.to_str().ok()?.rsplit_once("&etag=")?;
-        let (etag, fragment) = rest.split_at(rest.find('#').unwrap_or(rest.len()));
-        HeaderValue::try_from(format!("{before}&etag=%22{etag}%22{fragment}")).ok()
-    });
-    if let Some(url) = quoted {
-        answer.headers_mut().insert(header::LOCATION, url);
-    }
+    form_answer::complete(&mut answer, &form.fields);
     Ok(answer)
 }
 

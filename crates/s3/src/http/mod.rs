@@ -20,14 +20,15 @@
 //! 13. `gateway`: the state that all connections share
 //! 14. `cors`: cross-origin requests
 //! 15. `dispatch`: routes each request to its handler
-//! 16. `form`: uploads through browser forms
-//! 17. `service`: takes a request from the signature check to the handler
-//! 18. `answers`: adds messages and request ids to error responses
-//! 19. `unread`: deals with the unread body of a refused request
-//! 20. `monitoring`: metrics and the readiness check
-//! 21. `minio`: the health checks and the admin API of MinIO
-//! 22. `sts`: exchanges a single sign-on token for temporary keys
-//! 23. `server`: the listening ports, and the limits of their connections
+//! 16. `form_answer`: the response to a stored form upload
+//! 17. `form`: uploads through browser forms
+//! 18. `service`: takes a request from the signature check to the handler
+//! 19. `answers`: adds messages and request ids to error responses
+//! 20. `unread`: deals with the unread body of a refused request
+//! 21. `monitoring`: metrics and the readiness check
+//! 22. `minio`: the health checks and the admin API of MinIO
+//! 23. `sts`: exchanges a single sign-on token for temporary keys
+//! 24. `server`: the listening ports, and the limits of their connections
 
 mod admission;
 mod answers;
@@ -37,6 +38,7 @@ mod chunks;
 mod cors;
 mod dispatch;
 pub(crate) mod form;
+mod form_answer;
 pub(crate) mod gateway;
 pub(crate) mod guard;
 mod host;
