@@ -211,6 +211,20 @@ class Restores(unittest.TestCase):
         self.assertTrue(site.json("restore", "/top/sub", "--to", "/look")["is_no_copy"])
         self.assertEqual(site.minfs("cat", "/look/b"), b"new\n")
 
+    def test_an_object_comes_back_although_its_folders_went_with_it(self):
+        site = self.start("--bucket", "data")
+        for restored, keys in [("one/a", ["one/a"]), ("deep/er/a", ["deep/er/a", "deep/b"]), ("top/sub", ["top/sub/a", "top/b"])]:
+            for key in keys:
+                site.s3.put_object(Bucket="data", Key=key, Body=key.encode())
+            for key in keys:
+                site.s3.delete_object(Bucket="data", Key=key)
+            site.minfs("restore", f"/data/{restored}")
+            self.assertEqual(site.s3.get_object(Bucket="data", Key=keys[0])["Body"].read(), keys[0].encode())
+            self.assertEqual([it["Key"] for it in site.s3.list_objects_v2(Bucket="data")["Contents"]], keys[:1])
+            site.s3.delete_object(Bucket="data", Key=keys[0])
+            self.assertEqual(site.s3.list_objects_v2(Bucket="data", Delimiter="/")["KeyCount"], 0)
+        self.assertEqual(site.attempt("restore", "/data/one/never").returncode, 3)
+
     def test_a_restore_says_that_erased_versions_do_not_come_back(self):
         site = self.start("--bucket", "data")
         site.s3.put_bucket_versioning(Bucket="data", VersioningConfiguration={"Status": "Enabled"})

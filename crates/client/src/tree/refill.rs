@@ -30,14 +30,19 @@ pub(super) fn undelete(version: &Version, from: Target, to: Target) -> Operation
     })
 }
 
-/// Returns the directory of `removed`, if a mount or an S3 gateway has removed it after its last entry.
-fn emptied(removed: &Version) -> Option<&Node> {
-    let node = removed.node.as_ref()?;
-    let is_by_gateway = removed.deleted_files == Some(0) && node.extended.contains_key(IMPLICIT);
-    (removed.by_rmdir || is_by_gateway).then_some(node)
+/// Returns whether `removed` is a folder that an S3 gateway has removed after its last object.
+pub(super) fn is_removed_by_gateway(removed: &Version) -> bool {
+    let is_implicit = |node: &Node| node.extended.contains_key(IMPLICIT);
+    removed.deleted_files == Some(0) && removed.node.as_ref().is_some_and(is_implicit)
 }
 
-fn child(directory: u64, name: &str) -> Target {
+/// Returns the directory of `removed`, if a mount or an S3 gateway has removed it after its last entry.
+fn emptied(removed: &Version) -> Option<&Node> {
+    let is_emptied = removed.by_rmdir || is_removed_by_gateway(removed);
+    removed.node.as_ref().filter(|_| is_emptied)
+}
+
+pub(super) fn child(directory: u64, name: &str) -> Target {
     let path = name.to_owned();
     Target { directory, path }
 }

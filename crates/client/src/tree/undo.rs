@@ -9,7 +9,7 @@ use minfs_proto::v1::{Change, Copy, Require, Version};
 
 use super::listing::has_same_bytes;
 use super::readable::check_replacement;
-use super::refill::{refill, undelete};
+use super::refill::{child, is_removed_by_gateway, refill, undelete};
 use crate::files::{Files, TransferError, TransferOptions};
 use crate::{Client, Error, Kind, Moment, Node, Operation, Outcome, Result, Target};
 
@@ -54,10 +54,14 @@ pub fn undo<'a>(
         if is_file && let Some(undone) = undo_save(client, from, to, verifies).await? {
             return Ok(undone);
         }
-        if from != to
-            && client.find(to).await?.is_none()
-            && let Some(at) = moment_to_copy(client, from).await?
-        {
+        let planned = if from == to {
+            moment_in_deleted_folder(client, from).await?
+        } else if client.find(to).await?.is_none() {
+            moment_to_copy(client, from).await?
+        } else {
+            None
+        };
+        if let Some(at) = planned {
             return Ok(Undone {
                 at,
                 is_complete: false,
@@ -105,6 +109,42 @@ pub async fn deleted_directory<'a>(client: &Client, mut path: &'a str) -> Result
             (Err(error @ Error::Unavailable(_)), _) => return Err(error),
             (Ok(_) | Err(_), _) => return Ok(None),
         }
+    }
+}
+
+/// Returns the moment before the deletion of `path`, if an S3 gateway has removed the folder above it, too. A gateway
+/// does that when the folder's last object is deleted, so the user does not know that the folder has to be restored.
+async fn moment_in_deleted_folder(client: &Client, path: &str) -> Result<Option<Moment>> {
+    let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
+    if !matches!(client.find(&format!("{parent}/")).await, Ok(None)) {
+        return Ok(None);
+    }
+    let Some((deleted, mut last)) = deleted_directory(client, parent).await? else {
+        return Ok(None);
+    };
+    for name in path[deleted.len()..].split('/').skip(1) {
+        let Some(folder) = last.node.as_ref().filter(|_| is_removed_by_gateway(&last)) else {
+            return Ok(None);
+        };
+        let entries = match client.deleted(child(folder.inode, "")).await {
+            // Release 0.6.0 does not list what was deleted in a deleted directory.
+            Err(Error::NotFound(_)) => return Ok(None),
+            entries => entries?,
+        };
+        let has_name = |it: &Version| it.node.as_ref().is_some_and(|node| node.name == name);
+        let Some(entry) = entries.into_iter().filter(has_name).max_by_key(|it| it.until) else {
+            return Ok(None);
+        };
+        last = entry;
+    }
+    let deletion = refill(client, &last, true).await?;
+    // If a directory above has been renamed since, the path meant something else at that moment.
+    let then = client.at(deletion.began).find(path).await?;
+    let is_same = then.map(|it| it.inode) == last.node.map(|it| it.inode);
+    if is_same && !deletion.has_later_write {
+        Ok(Some(deletion.began))
+    } else {
+        Ok(None)
     }
 }
 
