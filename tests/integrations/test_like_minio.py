@@ -131,7 +131,10 @@ class LikeMinio(unittest.TestCase):
 
     def test_a_limit_of_actions_outlasts_its_bucket_but_not_its_user(self):
         key = self.site.add_user("uploader", "write /later")
-        self.site.minfs("apply", saved({"users": {"uploader": {"s3_actions": {"later": ["PutObject"]}}}}))
+        limit = {"users": {"uploader": {"s3_actions": {"later": ["PutObject"]}}}}
+        warning = b"name the bucket later, which does not exist"
+        self.assertNotIn(warning, self.site.attempt("apply", "-n", saved(limit | {"buckets": {"later": {}}})).stderr)
+        self.assertIn(warning, self.site.attempt("apply", saved(limit)).stderr)
         self.assertIn(b"s3_actions in later: [PutObject]", self.site.minfs("user", "show", "uploader"))
         for old_name in ["/first", "/second"]:
             self.site.minfs("mkdir", "/later")

@@ -115,6 +115,12 @@ class OneServer(unittest.TestCase):
         self.site.minfs("user", "delete", "corp.Jörg O'Neil")
         self.assertNotIn(None, [code_of(it.list_objects, Bucket="shared") for it in clients])
 
+    def test_a_key_is_made_for_the_name_that_the_provider_knows(self):
+        self.site.put("/shared/a", "text")
+        self.s3(**ANNA | {"preferred_username": "Jörg"}).list_objects(Bucket="shared")
+        client("s3", self.site.endpoint, self.site.add_key("corp.Jörg")).get_object(Bucket="shared", Key="a")
+        self.assertTrue(self.site.minfs("user", "token", "corp.Jörg"))
+
     def test_a_renamed_person_is_deleted_by_either_name(self):
         for sub, deleted in [("1", "old"), ("2", "new")]:
             old, new = (ANNA | {"sub": sub, "preferred_username": age + sub} for age in ["old", "new"])

@@ -81,7 +81,13 @@ async fn a_slow_backup_goes_on_after_a_kill_and_past_a_file_that_is_deleted_fore
         ],
         [kept, deleted]
     );
-    operator.says(0, "sound", &["backup", "verify", place]);
+    operator.says(0, ": content not read", &["backup", "verify", place]);
+    operator.says(
+        0,
+        ": content read in part",
+        &["backup", "verify", "--read-data-subset", "50%", place],
+    );
+    operator.says(0, ": sound", &["backup", "verify", "--read-data", place]);
 }
 
 #[tokio::test]

@@ -108,7 +108,7 @@ async fn with_advice(client: &Client, path: &str, mut error: Error) -> Error {
             _ => "",
         });
         if is_unknown && has_expired_early(client).await {
-            why.push_str(". The history is shorter than `history.keep`, which happens when the disks are nearly full (`history.min_free`)");
+            why.push_str(". The history is shorter than `history.keep`, because that setting was raised, or because the disks were nearly full (`history.min_free`)");
         }
     }
     error

@@ -238,17 +238,17 @@ pub(crate) async fn run(client: &Client, out: &mut Output, command: UserCommand)
                 client,
                 out,
                 &to,
-                &name,
+                &stored_name(name),
                 entrance(client, address, endpoint).await?,
             )
             .await;
         }
-        UserCommand::Token { to, name } => return token(client, out, &to, &name).await,
+        UserCommand::Token { to, name } => return token(client, out, &to, &stored_name(name)).await,
         UserCommand::Key {
             to,
             delete: None,
             name,
-        } => return key(client, out, &to, &name).await,
+        } => return key(client, out, &to, &stored_name(name)).await,
         UserCommand::Key {
             delete: Some(id),
             name,

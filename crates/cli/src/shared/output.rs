@@ -386,6 +386,15 @@ impl Units {
     }
 }
 
+/// Formats a size for a sentence, in which a number without a unit could count anything: `63 bytes` or `3.4K`.
+pub(crate) fn amount(bytes: u64) -> String {
+    if bytes < 1024 {
+        counted(bytes, "byte", "bytes")
+    } else {
+        human(bytes)
+    }
+}
+
 /// Formats a size with a binary unit, such as `3.4K` or `120M`. It rounds up, as coreutils does.
 pub(crate) fn human(bytes: u64) -> String {
     let mut unit: u64 = 1;
@@ -409,6 +418,11 @@ pub(crate) fn human(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_size_in_a_sentence_has_a_unit() {
+        assert_eq!([1, 63, 1024].map(amount), ["1 byte", "63 bytes", "1.0K"]);
+    }
 
     #[test]
     fn sizes_are_shown_as_in_coreutils() {

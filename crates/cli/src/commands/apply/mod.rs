@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep_until};
 pub(crate) use self::file::Setup;
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::output::{Output, parent_of, printable};
+use crate::shared::paths::clean;
 
 /// The maximum number of times that a server tries to apply the setup file when it conflicts with other servers that
 /// apply the same file.
@@ -135,7 +136,31 @@ impl Apply {
                 step.subject, step.what
             )));
         }
+        for (user, bucket) in self.limits_without_bucket(client, &setup).await? {
+            out.remark(printable(&format!(
+                "user {user}: her s3_actions name the bucket {bucket}, which does not exist. They limit no other bucket"
+            )));
+        }
         Ok(Exit::Ok)
+    }
+
+    /// Returns each user and bucket of the `s3_actions` for which no bucket exists or is planned. If the name is
+    /// misspelt, the user keeps all her rights in the bucket that was meant.
+    async fn limits_without_bucket<'s>(
+        &self,
+        client: &Client,
+        setup: &'s Setup,
+    ) -> Result<Vec<(&'s str, &'s str)>, Failure> {
+        let mut limits = Vec::new();
+        for user in &setup.users {
+            for bucket in user.s3_actions.keys() {
+                let path = clean(&format!("{}/{bucket}", self.root))?;
+                if !setup.directories.contains_key(&path) && client.find(&path).await?.is_none() {
+                    limits.push((user.name.as_str(), bucket.as_str()));
+                }
+            }
+        }
+        Ok(limits)
     }
 }
 

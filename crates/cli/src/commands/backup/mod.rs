@@ -27,7 +27,7 @@ use self::arguments::BackupCommand;
 use self::report::{description, outcome};
 use crate::shared::content;
 use crate::shared::failure::{Exit, Failure, local_failure};
-use crate::shared::output::{Output, counted, human, printable};
+use crate::shared::output::{Output, amount, counted, printable};
 use crate::shared::paths::cluster_path;
 use crate::shared::progress::Progress;
 
@@ -139,7 +139,7 @@ impl Backups<'_> {
                 match (out.json(), freed) {
                     (true, _) => out.document(&json!({"deleted": name, "freed_bytes": freed})),
                     (false, 0) => out.line(format!("{name} is deleted")),
-                    (false, _) => out.line(format!("{name} is deleted; {} are freed", human(freed))),
+                    (false, _) => out.line(format!("{name} is deleted; {} are freed", amount(freed))),
                 }
                 Ok(Exit::Ok)
             }
@@ -212,14 +212,15 @@ impl Backups<'_> {
         }
         let report = verified?;
         let rate = progress.finish(report.bytes);
-        let verdict = if report.damage.is_empty() {
-            "sound"
-        } else {
-            "NOT SOUND"
+        let verdict = match share {
+            _ if !report.damage.is_empty() => "NOT SOUND",
+            None => "content not read, the rest is sound",
+            Some(share) if share < 1.0 => "content read in part, and that part is sound",
+            Some(_) => "sound",
         };
         let mut lines = description(&manifest, &format!("{verdict}, in {place}"));
         lines.push(match share {
-            Some(_) => format!("read {} of content {rate}", human(report.bytes)),
+            Some(_) => format!("read {} of content {rate}", amount(report.bytes)),
             None => "the content was not read: --read-data does that".to_owned(),
         });
         if manifest.format < FORMAT_WITH_BLOCK_CHECKSUMS {
@@ -245,7 +246,7 @@ impl Backups<'_> {
         let place = place.at(at.as_deref(), name.as_deref())?;
         let (manifest, progress) = (choose(out, &place, name).await?, Progress::new(out));
         let (report, names, refused) = place.extract(&manifest, extraction, &self.job(&progress)).await?;
-        let (bytes, rate) = (human(report.bytes), progress.finish(report.bytes));
+        let (bytes, rate) = (amount(report.bytes), progress.finish(report.bytes));
         let line = format!(
             "{}: extracted {names} files, directories and links; {bytes} {rate}",
             manifest.name
@@ -271,7 +272,10 @@ impl Backups<'_> {
         let (name, blocks, rate) = (&manifest.name, report.blocks, progress.finish(report.bytes));
         let line = match blocks == 0 && report.damage.is_empty() {
             true => format!("{name}: the cluster has lost none of its blocks"),
-            false => format!("{name}: restored {blocks} blocks, {} {rate}", human(report.bytes)),
+            false => format!(
+                "{name}: restored {blocks} blocks, {} {rate}",
+                amount(report.bytes)
+            ),
         };
         let fields = json!({"restored_blocks": blocks, "restored_bytes": report.bytes, "degraded_blocks": report.degraded});
         let lines = Vec::from_iter([line].into_iter().chain(report.warning()));
@@ -303,7 +307,7 @@ impl Backups<'_> {
             false => out.summary(format!(
                 "{} deleted; {} are freed",
                 counted(names.len(), "backup is", "backups are"),
-                human(freed)
+                amount(freed)
             )),
         }
         Ok(Exit::Ok)

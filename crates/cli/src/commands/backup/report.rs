@@ -4,7 +4,7 @@ use minfs_backup::{BackupLocation, Damage, Listed, Manifest, NO_CONTENT};
 use serde_json::{Value, json};
 
 use crate::shared::failure::{Exit, Failure};
-use crate::shared::output::{Output, counted, human, printable};
+use crate::shared::output::{Output, amount, counted, human, printable};
 
 /// Converts a manifest to its `--json` form, which omits the sealed secret.
 fn document(manifest: &Manifest) -> Value {
@@ -85,16 +85,16 @@ pub(super) fn description(manifest: &Manifest, done: &str) -> Vec<String> {
     let content = match &manifest.content {
         Some(content) => format!(
             "{} of content in {} blocks, of which it copied {}; {encrypted}",
-            human(content.bytes),
+            amount(content.bytes),
             content.blocks,
-            human(content.copied_bytes)
+            amount(content.copied_bytes)
         ),
         None if manifest.key_id.is_some() => format!("{encrypted}; {NO_CONTENT}"),
         None => NO_CONTENT.to_owned(),
     };
     let state = format!(
         "{files} files, directories and links; {}; log entry {log_index} with state hash {state_hash}",
-        human(*bytes)
+        amount(*bytes)
     );
     vec![format!("{name}: {done}"), state, content]
 }

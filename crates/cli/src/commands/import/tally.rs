@@ -6,7 +6,7 @@ use minfs_s3::import::Event;
 use serde::Serialize;
 
 use crate::shared::failure::Exit;
-use crate::shared::output::{Output, Raw, counted, human, printable};
+use crate::shared::output::{Output, Raw, amount, counted, printable};
 use crate::shared::progress::Progress;
 
 #[derive(Serialize, PartialEq, Eq, PartialOrd, Ord)]
@@ -128,7 +128,7 @@ impl Tally {
             verified,
             ..
         } = counts;
-        let copied = format!("{} ({})", versions(counts.copied), human(counts.bytes));
+        let copied = format!("{} ({})", versions(counts.copied), amount(counts.bytes));
         out.summary(if counts.dry_run {
             format!("would copy {copied}, update {updated} and delete {deleted}; {unchanged} unchanged, {verified} verified")
         } else {
