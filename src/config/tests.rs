@@ -724,7 +724,7 @@ fn all_problems_are_reported_at_once_sorted_by_key() {
 fn invalid_yaml_is_refused_with_the_line_number() {
     for text in ["a: [", "a: 1\na: 2", "- a", "5", "a: b: c"] {
         let error = parse(text).unwrap_err();
-        assert!(matches!(error, ConfigError::Yaml { .. }), "{text}: {error:?}");
+        std::assert_matches!(error, ConfigError::Yaml { .. }, "{text}: {error:?}");
         assert!(
             error.to_string().starts_with("c.yaml is not valid YAML: "),
             "{error}"

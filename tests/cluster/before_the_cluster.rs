@@ -62,7 +62,7 @@ async fn no_command_takes_it_for_an_empty_tree() {
         }
     }
     let listed = cluster.any_client().await.at(Moment::time(1000)).list("/").await;
-    assert!(matches!(listed, Err(Error::FailedPrecondition(_))), "{listed:?}");
+    std::assert_matches!(listed, Err(Error::FailedPrecondition(_)));
     // The cluster existed, but the source did not.
     refused(
         &servers,

@@ -221,10 +221,7 @@ async fn a_tree_is_changed_wrecked_and_brought_back() {
     );
     assert!(files.stat("/tree/a", 0).await.is_ok());
     let results = files.group(both, false).await.unwrap();
-    assert!(
-        matches!(results[..], [Done::Done(_), Done::Refusal(_)]),
-        "{results:?}"
-    );
+    std::assert_matches!(results[..], [Done::Done(_), Done::Refusal(_)], "{results:?}");
     assert_eq!(files.stat("/tree/a", 0).await, Err(Code::NotFound));
 
     // What was there earlier can be copied from the past.

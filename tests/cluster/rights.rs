@@ -53,18 +53,18 @@ async fn rights_hold_on_every_node_at_once() {
             .await
             .unwrap();
         let denied = anna.create(&format!("/secret/{n}"), FileType::Directory).await;
-        assert!(matches!(denied, Err(Error::Denied(_))), "{denied:?}");
-        assert!(matches!(anna.list("/secret").await, Err(Error::Denied(_))));
-        assert!(matches!(anna.upkeep().await, Err(Error::Denied(_))));
+        std::assert_matches!(denied, Err(Error::Denied(_)));
+        std::assert_matches!(anna.list("/secret").await, Err(Error::Denied(_)));
+        std::assert_matches!(anna.upkeep().await, Err(Error::Denied(_)));
 
         // Whoever has the token is anna, as far as the token goes.
-        assert!(matches!(
+        std::assert_matches!(
             client_of(&cluster, n, "guest", None).await.list("/a").await,
             Err(Error::Denied(_))
-        ));
+        );
         let guest = client_of(&cluster, n, "guest", Some(reads.clone())).await;
         guest.list("/a").await.unwrap();
-        assert!(matches!(guest.delete("/a/0", false).await, Err(Error::Denied(_))));
+        std::assert_matches!(guest.delete("/a/0", false).await, Err(Error::Denied(_)));
     }
 
     // The content of files, also of those that a DataServer must write anew.
@@ -105,7 +105,7 @@ async fn rights_hold_on_every_node_at_once() {
     }
     admin.change_user("anna", Change::DeleteKey(key)).await.unwrap();
     for guest in guests {
-        assert!(matches!(guest.list("/a").await, Err(Error::Denied(_))));
+        std::assert_matches!(guest.list("/a").await, Err(Error::Denied(_)));
     }
     admin
         .change_user("anna", Change::Revoke("/a".to_owned()))
@@ -113,6 +113,6 @@ async fn rights_hold_on_every_node_at_once() {
         .unwrap();
     for n in cluster.all() {
         let anna = client_of(&cluster, n, "anna", None).await;
-        assert!(matches!(anna.list("/a").await, Err(Error::Denied(_))));
+        std::assert_matches!(anna.list("/a").await, Err(Error::Denied(_)));
     }
 }

@@ -124,8 +124,9 @@ async fn a_wiped_voter_does_not_elect_a_stale_leader() {
     };
     let (written, read) = tokio::join!(at_b.create_node(create), at_c.get_node_info(stat));
     for refused in [written.unwrap_err(), read.unwrap_err()] {
-        assert!(
-            matches!(refused.code(), Code::Unavailable | Code::DeadlineExceeded),
+        std::assert_matches!(
+            refused.code(),
+            Code::Unavailable | Code::DeadlineExceeded,
             "{refused:?}"
         );
     }

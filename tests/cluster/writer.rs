@@ -170,10 +170,7 @@ async fn a_dropped_or_failed_writer_leaves_nothing(files: &Files) {
     // The open write is gone, or it would hold the quota.
     let mut writer = files.create("/q/g", whole_quota()).await.unwrap();
     let impossible = writer.write_at(u64::MAX - 1, b"abc").await.unwrap_err();
-    assert!(matches!(
-        impossible,
-        TransferError::Meta(Error::InvalidArgument(_))
-    ));
+    std::assert_matches!(impossible, TransferError::Meta(Error::InvalidArgument(_)));
     let refused = writer.write_at(0, &content(3, 2 * size)).await.unwrap_err();
     assert_eq!(refused.reason(), Some(Reason::QuotaExceeded));
     writer.commit().await.unwrap_err();
@@ -205,7 +202,7 @@ async fn a_conflict_is_an_error(files: &Files) {
     first.write_at(0, b"first").await.unwrap();
     second.write_at(0, b"second").await.unwrap();
     first.commit().await.unwrap();
-    assert!(matches!(second.commit().await, Err(TransferError::Changed(_))));
+    std::assert_matches!(second.commit().await, Err(TransferError::Changed(_)));
     let options = WriteOptions {
         condition: Some(Condition { version }),
         ..WriteOptions::default()

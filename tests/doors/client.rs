@@ -50,7 +50,7 @@ async fn the_past_is_read_and_brought_back() {
     client.create("/a/f", Kind::File).await.unwrap();
     let kept = client.create_snapshot("before").await.unwrap();
     client.delete("/a", true).await.unwrap();
-    assert!(matches!(client.list("/a").await, Err(Error::NotFound(_))));
+    std::assert_matches!(client.list("/a").await, Err(Error::NotFound(_)));
 
     let then = client.at(kept);
     assert_eq!(then.list("/a").await.unwrap()[0].name, "f");
@@ -76,10 +76,7 @@ async fn the_past_is_read_and_brought_back() {
         (1, kept.number(), "before")
     );
     client.delete_snapshot("before").await.unwrap();
-    assert!(matches!(
-        client.delete_snapshot("before").await,
-        Err(Error::NotFound(_))
-    ));
+    std::assert_matches!(client.delete_snapshot("before").await, Err(Error::NotFound(_)));
 }
 
 #[tokio::test]
@@ -116,19 +113,19 @@ async fn user_errors_are_returned_without_a_retry() {
     client.create("/f", Kind::File).await.unwrap();
     let before = cluster.count("").await;
 
-    assert!(matches!(client.stat("/x").await, Err(Error::NotFound(_))));
-    assert!(matches!(
+    std::assert_matches!(client.stat("/x").await, Err(Error::NotFound(_)));
+    std::assert_matches!(
         client.create("/f", Kind::File).await,
         Err(Error::AlreadyExists(_))
-    ));
-    assert!(matches!(
+    );
+    std::assert_matches!(
         client.create("f", Kind::File).await,
         Err(Error::InvalidArgument(_))
-    ));
-    assert!(matches!(
+    );
+    std::assert_matches!(
         client.create("/f/g", Kind::File).await,
         Err(Error::FailedPrecondition(_))
-    ));
+    );
     assert_eq!(
         cluster.count("").await,
         before + 3,
@@ -150,16 +147,16 @@ async fn missing_parents_are_created() {
     assert_eq!(client.create_with_parents("/a/b/d").await.unwrap(), [""; 0]);
     assert_eq!(client.create_with_parents("/").await.unwrap(), [""; 0]);
     cluster.put("/a/f", Kind::File);
-    assert!(matches!(
+    std::assert_matches!(
         client.create_with_parents("/a/f").await,
         Err(Error::AlreadyExists(_))
-    ));
-    assert!(matches!(
+    );
+    std::assert_matches!(
         client.create_with_parents("/a/f/g").await,
         Err(Error::FailedPrecondition(_))
-    ));
-    assert!(matches!(
+    );
+    std::assert_matches!(
         client.create_with_parents("a/b").await,
         Err(Error::InvalidArgument(_))
-    ));
+    );
 }

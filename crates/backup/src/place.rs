@@ -403,7 +403,7 @@ pub(crate) mod tests {
         assert!(place.manifests_of("a").await.unwrap().is_empty());
         let manifest = store(dir.path(), 1, "a.7", 1);
         assert_eq!(place.manifests_of("a").await.unwrap(), [manifest]);
-        assert!(matches!(place.manifests_of("b").await, Err(Error::Usage(_))));
+        std::assert_matches!(place.manifests_of("b").await, Err(Error::Usage(_)));
     }
 
     #[tokio::test]

@@ -199,7 +199,7 @@ async fn a_pinned_client_does_not_follow_another_leader() {
         },
     )
     .await;
-    assert!(matches!(client.stat("/").await, Err(Error::Unavailable(_))));
+    std::assert_matches!(client.stat("/").await, Err(Error::Unavailable(_)));
     assert_eq!(leader.asked(), []);
 }
 
@@ -288,10 +288,7 @@ async fn a_refused_connection_means_unavailable() {
     let dead = DeadAddress::new();
     let client = client(&[&dead.addr], two_seconds()).await;
     let error = client.create("/a", Kind::Directory).await.unwrap_err();
-    assert!(
-        matches!(&error, Error::Unavailable(message) if message.contains(&dead.addr)),
-        "{error}"
-    );
+    std::assert_matches!(&error, Error::Unavailable(message) if message.contains(&dead.addr));
 }
 
 #[tokio::test]
@@ -301,7 +298,7 @@ async fn refusals_by_all_servers_mean_unavailable() {
     let client = client(&[&server.addr], two_seconds()).await;
     let last_answer = client.last_answer();
     let error = client.delete("/a", true).await.unwrap_err();
-    assert!(matches!(error, Error::Unavailable(_)), "{error}");
+    std::assert_matches!(error, Error::Unavailable(_));
     assert!(!last_answer.has_changed().unwrap());
 }
 
@@ -312,12 +309,9 @@ async fn the_outcome_is_unknown_when_an_answer_was_lost() {
     server.fail_always(Fault::Unavailable { leader: None });
     let client = client(&[&server.addr], short_timeouts()).await;
     let error = client.create("/a", Kind::Directory).await.unwrap_err();
-    assert!(matches!(error, Error::OutcomeUnknown(_)), "{error}");
+    std::assert_matches!(error, Error::OutcomeUnknown(_));
     let error = client.stat("/a").await.unwrap_err();
-    assert!(
-        matches!(error, Error::Unavailable(_)),
-        "a read changes nothing: {error}"
-    );
+    std::assert_matches!(error, Error::Unavailable(_), "a read changes nothing: {error}");
 }
 
 #[tokio::test]
@@ -326,7 +320,7 @@ async fn the_outcome_is_unknown_when_the_server_hangs() {
     server.fail_always(Fault::Hang);
     let client = client(&[&server.addr], short_timeouts()).await;
     let error = client.create("/a", Kind::Directory).await.unwrap_err();
-    assert!(matches!(error, Error::OutcomeUnknown(_)), "{error}");
+    std::assert_matches!(error, Error::OutcomeUnknown(_));
 }
 
 #[tokio::test]
@@ -343,7 +337,7 @@ async fn the_outcome_is_unknown_when_the_connection_breaks() {
     });
     let client = client(&[&addr], short_timeouts()).await;
     let error = client.create("/a", Kind::Directory).await.unwrap_err();
-    assert!(matches!(error, Error::OutcomeUnknown(_)), "{error}");
+    std::assert_matches!(error, Error::OutcomeUnknown(_));
 }
 
 #[tokio::test]
@@ -352,18 +346,15 @@ async fn a_server_error_is_reported_unless_an_earlier_attempt_is_unknown() {
     server.fail_next([Fault::Broken, Fault::Lost, Fault::Broken]);
     let client = client(&[&server.addr], Options::default()).await;
     let error = client.create("/a", Kind::Directory).await.unwrap_err();
-    assert!(
-        matches!(
-            error,
-            Error::Server {
-                code: Code::Internal,
-                ..
-            }
-        ),
-        "{error}"
+    std::assert_matches!(
+        error,
+        Error::Server {
+            code: Code::Internal,
+            ..
+        }
     );
     let error = client.create("/a", Kind::Directory).await.unwrap_err();
-    assert!(matches!(error, Error::OutcomeUnknown(_)), "{error}");
+    std::assert_matches!(error, Error::OutcomeUnknown(_));
 }
 
 // --- Pure functions ---
@@ -386,8 +377,9 @@ fn a_status_decides_whether_a_retry_is_safe() {
         classify(&Status::unknown("x"), false),
         retry(AttemptOutcome::Unknown)
     );
-    assert!(
-        matches!(classify(&Status::unknown("x"), true), Decision::Final(_)),
+    std::assert_matches!(
+        classify(&Status::unknown("x"), true),
+        Decision::Final(_),
         "of the first server"
     );
     assert_eq!(
@@ -477,8 +469,5 @@ async fn an_unreachable_etcd_is_named_in_the_error() {
     let dead = DeadAddress::new();
     let source = Source::etcd(&dead.addr).unwrap();
     let error = Client::connect(source, short_timeouts()).await.unwrap_err();
-    assert!(
-        matches!(&error, Error::Unavailable(message) if message.contains(&dead.addr)),
-        "{error}"
-    );
+    std::assert_matches!(&error, Error::Unavailable(message) if message.contains(&dead.addr));
 }

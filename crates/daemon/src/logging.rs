@@ -485,6 +485,6 @@ mod tests {
             stderr: true,
         })
         .unwrap_err();
-        assert!(matches!(directory, LoggingError::File { .. }));
+        std::assert_matches!(directory, LoggingError::File { .. });
     }
 }

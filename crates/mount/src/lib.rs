@@ -403,7 +403,7 @@ impl Mounted {
             if let Some(session) = self.closing.take() {
                 let _ = tokio::time::timeout(CLOSE_WITHIN, session.close()).await;
             }
-            (lost == 0).then_some(()).ok_or(Error::LostWrites(lost))
+            (lost == 0).ok_or(Error::LostWrites(lost))
         }
         .boxed()
     }

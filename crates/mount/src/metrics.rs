@@ -81,12 +81,7 @@ pub(crate) struct Monitor {
 impl Monitored for Monitor {
     fn check_ready(&self) -> BoxFuture<'_, Result<(), String>> {
         let is_ready = !self.needs_session || self.fs.sessions.current().is_some();
-        std::future::ready(
-            is_ready
-                .then_some(())
-                .ok_or_else(|| "the mount has no session".to_owned()),
-        )
-        .boxed()
+        std::future::ready(is_ready.ok_or_else(|| "the mount has no session".to_owned())).boxed()
     }
 
     fn metrics(&self) -> BoxFuture<'_, Registry> {

@@ -278,7 +278,7 @@ fn a_ca_and_the_directories_of_others_are_never_replaced() {
     let cluster = Cluster::new();
     let dir = cluster.issue(Role::User, "ann");
     let root = dir.parent().unwrap();
-    assert!(matches!(Authority::create(root), Err(IssueError::Exists(_))));
+    std::assert_matches!(Authority::create(root).err(), Some(IssueError::Exists(_)));
     for secret in [root.join("ca.key"), dir.join("node.key")] {
         let mode = std::fs::metadata(&secret).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "{}", secret.display());
@@ -286,13 +286,13 @@ fn a_ca_and_the_directories_of_others_are_never_replaced() {
     let taken = cluster
         .authority
         .issue(&identity(Role::DataServer, "ann"), &[], YEAR);
-    assert!(matches!(taken, Err(IssueError::Taken { .. })));
+    std::assert_matches!(taken, Err(IssueError::Taken { .. }));
     for name in ["", "..", "../x", "a/b", ".x", "a b", "ä"] {
         let issued = cluster.authority.issue(&identity(Role::User, name), &[], YEAR);
-        assert!(matches!(issued, Err(IssueError::Name(_))), "{name}");
+        std::assert_matches!(issued, Err(IssueError::Name(_)), "{name}");
     }
     let wrong_host = cluster
         .authority
         .issue(&identity(Role::User, "bob"), &["a b".to_owned()], YEAR);
-    assert!(matches!(wrong_host, Err(IssueError::Name(_))));
+    std::assert_matches!(wrong_host, Err(IssueError::Name(_)));
 }

@@ -62,7 +62,7 @@ impl signature::Verifier<Vec<u8>> for Verifier {
             Algorithm::EdDSA => curve(&schemes::ED25519),
             _ => false,
         };
-        is_valid.then_some(()).ok_or_else(signature::Error::new)
+        is_valid.ok_or_else(signature::Error::new)
     }
 }
 

@@ -213,10 +213,10 @@ mod tests {
         let create = "/dfs_project.MetaServerService/CreateNode";
         let first = admission.limits_of(create, Tenant::default());
         assert!(first.is_ok());
-        assert!(matches!(
+        std::assert_matches!(
             admission.limits_of(create, Tenant::default()),
             Err(Failure::TooManyRequests)
-        ));
+        );
         for of_another_class in [
             HEARTBEAT,
             RENEW_SESSION,

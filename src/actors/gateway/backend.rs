@@ -293,5 +293,5 @@ impl Backend {
 /// missing.
 pub(super) fn check_complete(reports: &DataServerReports) -> Result<(), Failure> {
     let waits = Failure::NotReady("the leader is new and waits for the reports of the DataServers");
-    reports.are_whole().then_some(()).ok_or(waits)
+    reports.are_whole().ok_or(waits)
 }

@@ -335,14 +335,8 @@ async fn without_a_leader_the_caller_gets_an_error_at_its_deadline_and_nothing_i
         deadline: crate::now() + SHORT,
         ..create("/a")
     };
-    assert!(matches!(
-        fixture.propose(proposal).await,
-        Err(ProposeError::Unavailable(_))
-    ));
-    assert!(matches!(
-        fixture.read(SHORT).await,
-        Err(ReadError::NoLeader(None))
-    ));
+    std::assert_matches!(fixture.propose(proposal).await, Err(ProposeError::Unavailable(_)));
+    std::assert_matches!(fixture.read(SHORT).await, Err(ReadError::NoLeader(None)));
     fixture.lead(1).await;
     fixture.propose(create("/b")).now_or_never();
     let write = next(&mut fixture.writes).await;
@@ -362,7 +356,7 @@ async fn the_outcome_is_unknown_if_a_log_entry_is_not_applied_in_time() {
         ..create("/a")
     });
     let _write = next(&mut fixture.writes).await;
-    assert!(matches!(answer.await, Err(ProposeError::Unknown(_))));
+    std::assert_matches!(answer.await, Err(ProposeError::Unknown(_)));
 }
 
 #[actix::test]
@@ -443,7 +437,7 @@ async fn the_outcome_is_unknown_if_the_connection_to_the_leader_fails_until_the_
         drop(next(&mut fixture.forwards).await.result);
     }
     let _unanswered = next(&mut fixture.forwards).await;
-    assert!(matches!(answer.await, Err(ProposeError::Unknown(_))));
+    std::assert_matches!(answer.await, Err(ProposeError::Unknown(_)));
 }
 
 #[actix::test]
@@ -481,7 +475,7 @@ async fn a_forwarded_request_is_not_forwarded_again() {
         })
         .await
         .unwrap();
-    assert!(matches!(answer, Err(ReadError::NoLeader(Some(_)))), "{answer:?}");
+    std::assert_matches!(answer, Err(ReadError::NoLeader(Some(_))));
     assert!(fixture.forwards.try_recv().is_err() && fixture.remote_rounds.try_recv().is_err());
 }
 
@@ -614,11 +608,9 @@ async fn a_former_leader_removes_its_placement_before_it_forwards_an_allocation(
         .unwrap();
     fixture.follow(2, Some("meta-2")).await;
     let forward = next(&mut fixture.forwards).await;
-    assert!(
-        matches!(
-            forward.commands[0].op,
-            Op::Client(ClientOp::Allocate { plan: None, .. })
-        ),
+    std::assert_matches!(
+        forward.commands[0].op,
+        Op::Client(ClientOp::Allocate { plan: None, .. }),
         "{:?}",
         forward.commands
     );
@@ -686,7 +678,7 @@ async fn a_read_without_a_confirmation_fails_at_its_deadline() {
         .send(Err(ReadIndexError::NoQuorum("1 of 3".into())))
         .unwrap();
     fixture.rounds.recv().await.expect("it is tried again");
-    assert!(matches!(read.await, Err(ReadError::NoLeader(_))));
+    std::assert_matches!(read.await, Err(ReadError::NoLeader(_)));
 }
 
 #[actix::test]

@@ -181,8 +181,9 @@ async fn applying_entries_answers_every_command_and_updates_the_applied_index() 
     let entries = vec![entry(0, &["/a", "/a"]), entry(1, &["/b"])];
     let outcomes = store.send(ApplyEntries(entries)).await.unwrap().unwrap();
     assert_eq!(outcomes.len(), 2, "one answer an entry");
-    assert!(
-        matches!(outcomes[0].0[..], [Ok(Outcome::Created { .. }), Err(_)]),
+    std::assert_matches!(
+        outcomes[0].0[..],
+        [Ok(Outcome::Created { .. }), Err(_)],
         "{outcomes:?}"
     );
     assert_eq!(*applied.borrow(), Some(1));

@@ -54,10 +54,7 @@ async fn links_in_the_destination_are_replaced_or_refused() {
         for (path, entry) in scene.tree(to).await.iter().skip(1) {
             match arrived.contains(&path.to_str().unwrap()) {
                 true => assert_eq!(entry.content, new[path].content, "{line}: {path:?}"),
-                false => assert!(
-                    matches!(entry.content, tree::Content::Link(_)),
-                    "{line}: {path:?}"
-                ),
+                false => std::assert_matches!(entry.content, tree::Content::Link(_), "{line}: {path:?}"),
             }
         }
         assert_untouched(&scene, &before, line).await;

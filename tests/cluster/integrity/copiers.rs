@@ -222,10 +222,7 @@ async fn cells(copier: Copier, fault: Fault, former: Option<&Path>, table: &mut 
     wrong.retain(|&(n, id)| !planted(n, id) || copier == Copier::Scrub && !is_parity(id));
     for (row, result) in results {
         let wrong = Vec::from_iter(wrong.iter().filter(|(_, id)| site.row_of(*id) == Some(row)));
-        let stored = wrong
-            .is_empty()
-            .then_some(())
-            .ok_or(format!("wrong on the disks: {wrong:?}"));
+        let stored = wrong.is_empty().ok_or(format!("wrong on the disks: {wrong:?}"));
         table.add(
             format!("{row:?}, copied by {copier:?}, {fault:?}"),
             result.and(stored),

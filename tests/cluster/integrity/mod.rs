@@ -126,7 +126,7 @@ async fn readers_with_flipped_bits(former: Option<&Path>) {
     let is_named = shown.contains("DataServer ds-0 sends data that fail their checksums");
     table.add(
         "`minfs cluster` names the DataServer".to_owned(),
-        is_named.then_some(()).ok_or(shown),
+        is_named.ok_or(shown),
     );
     table.check();
 }
@@ -151,9 +151,7 @@ async fn readers_with_wrong_replicas(former: Option<&Path>) {
             let stored: u64 = before.iter().map(|disk| disk.len() as u64).sum();
             table.add(
                 "no last copy is deleted".to_owned(),
-                (kept == stored)
-                    .then_some(())
-                    .ok_or(format!("{kept} of {stored}")),
+                (kept == stored).ok_or(format!("{kept} of {stored}")),
             );
         }
     }
@@ -254,13 +252,13 @@ async fn no_writer_stores_a_flipped_bit() {
     let problems = deep["deep"]["problems"].as_array().unwrap();
     table.add(
         "fsck --deep".to_owned(),
-        problems.is_empty().then_some(()).ok_or(format!("{problems:?}")),
+        problems.is_empty().ok_or(format!("{problems:?}")),
     );
     let wrong = differing(&site.stop(), &Vec::new());
     let wrong = Vec::from_iter(wrong.into_iter().map(|(n, id)| (n, BlockId(id))));
     table.add(
         "all replicas agree".to_owned(),
-        wrong.is_empty().then_some(()).ok_or(format!("{wrong:?}")),
+        wrong.is_empty().ok_or(format!("{wrong:?}")),
     );
     table.check();
 }

@@ -263,7 +263,7 @@ async fn a_reader_notices_an_amendment(client: &Client, data: &DataServers) {
     until("the replaced block is deleted", EVENTUALLY, is_freed).await;
     assert!(opened.read_at(0, 100).await.unwrap() == before[..100]);
     let error = opened.read_at(0, 2 * BLOCK).await.unwrap_err();
-    assert!(matches!(error, TransferError::Changed(_)), "{error}");
+    std::assert_matches!(error, TransferError::Changed(_));
 }
 
 #[tokio::test(flavor = "multi_thread")]

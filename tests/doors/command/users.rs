@@ -100,5 +100,5 @@ async fn a_token_is_made_with_a_new_key_and_narrowed_without_a_server() {
         limits[..2],
         [TokenLimit::Below("/a/b".into()), TokenLimit::ReadOnly]
     );
-    assert!(matches!(limits[2], TokenLimit::Until(_)));
+    std::assert_matches!(limits[2], TokenLimit::Until(_));
 }

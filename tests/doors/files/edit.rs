@@ -84,10 +84,7 @@ async fn mistakes_and_conflicts_change_nothing() {
         files.write_at(content(b"x"), "/f", 4, &|_| ()).await.map(drop),
     ] {
         let error = mistake.unwrap_err();
-        assert!(
-            matches!(error, TransferError::Meta(Error::InvalidArgument(_))),
-            "{error}"
-        );
+        std::assert_matches!(error, TransferError::Meta(Error::InvalidArgument(_)));
     }
     // Somebody else replaces the file while the new bytes are on their way.
     let replace = std::sync::Once::new();
@@ -105,6 +102,6 @@ async fn mistakes_and_conflicts_change_nothing() {
         });
     };
     let error = files.append(content(b"x"), "/f", &progress).await.unwrap_err();
-    assert!(matches!(error, TransferError::Changed(_)), "{error}");
+    std::assert_matches!(error, TransferError::Changed(_));
     assert_eq!(test.get("/f").await.unwrap(), b"abc");
 }

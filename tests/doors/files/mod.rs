@@ -173,14 +173,14 @@ async fn a_write_can_name_the_version_that_it_replaces() {
         test.files.put(content, "/f", &|_| ()).await
     };
     put(Condition::MISSING).await.unwrap();
-    assert!(matches!(
+    std::assert_matches!(
         put(Condition::MISSING).await,
         Err(TransferError::Meta(Error::AlreadyExists(_)))
-    ));
+    );
     let version = test.cluster.node("/f").version;
     put(Condition { version }).await.unwrap();
     let lost = put(Condition { version }).await.unwrap_err();
-    assert!(matches!(lost, TransferError::Meta(Error::FailedPrecondition(_))));
+    std::assert_matches!(lost, TransferError::Meta(Error::FailedPrecondition(_)));
     assert_eq!(lost.reason(), Some(Reason::ConditionFailed));
 }
 
@@ -211,10 +211,7 @@ async fn a_directory_is_refused() {
     test.cluster.put("/d", Kind::Directory);
     let error = test.get("/d").await.unwrap_err();
     assert_eq!(error.to_string(), "is a directory: /d");
-    assert!(matches!(
-        test.get("/x").await,
-        Err(TransferError::Meta(Error::NotFound(_)))
-    ));
+    std::assert_matches!(test.get("/x").await, Err(TransferError::Meta(Error::NotFound(_))));
 }
 
 #[tokio::test]

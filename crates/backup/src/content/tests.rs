@@ -228,7 +228,7 @@ async fn nothing_is_freed_while_it_is_unknown_what_a_backup_needs() {
             .put(&object, vec![sound.slice(..sound.len() - 1)])
             .await
             .unwrap();
-        assert!(matches!(delete(&place, &first).await, Err(Error::Damaged { .. })));
+        std::assert_matches!(delete(&place, &first).await, Err(Error::Damaged { .. }));
         place.put(&object, vec![sound]).await.unwrap();
     }
     // Replace the manifest with a link loop: listings omit it, but a read does not report it as missing.
@@ -238,7 +238,7 @@ async fn nothing_is_freed_while_it_is_unknown_what_a_backup_needs() {
     );
     std::fs::rename(&manifest, &aside).unwrap();
     std::os::unix::fs::symlink(&manifest, &manifest).unwrap();
-    assert!(matches!(place.sweep().await, Err(Error::Place { .. })));
+    std::assert_matches!(place.sweep().await, Err(Error::Place { .. }));
     std::fs::rename(&aside, &manifest).unwrap();
     assert_eq!(blocks_in(&place, &second).await, [1, 2]);
     delete(&place, &second).await.unwrap();

@@ -192,9 +192,7 @@ async fn confirm(warning: String) -> Result<(), Failure> {
     };
     let is_confirmed =
         io::stdin().is_terminal() && matches!(tokio::task::spawn_blocking(ask).await, Ok(Some(_)));
-    is_confirmed
-        .then_some(())
-        .ok_or_else(|| Error::FailedPrecondition(refusal).into())
+    is_confirmed.ok_or_else(|| Error::FailedPrecondition(refusal).into())
 }
 
 fn count(number: u32, what: &str) -> String {

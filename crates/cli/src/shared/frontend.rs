@@ -126,9 +126,7 @@ impl Providers {
             .identity()
             .is_some_and(|it| it.role == minfs_security::Role::Gateway);
         let why = "--sign-on needs `minfs server`, or a secured cluster and the certificate of a gateway";
-        (is_gateway || named(self.sign_on.as_ref()).is_none())
-            .then_some(())
-            .ok_or_else(|| Failure::Usage(why.to_owned()))
+        (is_gateway || named(self.sign_on.as_ref()).is_none()).ok_or_else(|| Failure::Usage(why.to_owned()))
     }
 }
 

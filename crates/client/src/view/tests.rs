@@ -93,10 +93,7 @@ fn the_members_are_those_of_the_highest_term() {
         [MemberState::Leaving, MemberState::Learner, MemberState::Leader]
     );
     assert_eq!(statuses.leader().unwrap().name, "meta-3");
-    assert!(matches!(
-        Statuses::default().members(),
-        Err(Error::Unavailable(_))
-    ));
+    std::assert_matches!(Statuses::default().members(), Err(Error::Unavailable(_)));
 }
 
 #[test]
@@ -214,11 +211,11 @@ fn a_host_or_zone_stands_for_its_servers() {
     let on = |name: &str| names(&[(name.to_owned(), host(name))], &[]);
     assert_eq!(on("10.0.0.1"), Ok("m1 d1".to_owned()));
     assert_eq!(on("three"), Ok("m3".to_owned()));
-    assert!(matches!(on("four"), Err(Error::NotFound(_))));
+    std::assert_matches!(on("four"), Err(Error::NotFound(_)));
     assert_eq!(
         names(&[], &["a".into()]).unwrap(),
         "m1 d1 d2",
         "m2 is in two zones"
     );
-    assert!(matches!(names(&[], &["c".into()]), Err(Error::NotFound(_))));
+    std::assert_matches!(names(&[], &["c".into()]), Err(Error::NotFound(_)));
 }

@@ -89,7 +89,7 @@ fn written_data_are_read_back() {
     };
     check(&store);
     store.close();
-    assert!(matches!(get(&store, 2), Err(ReadError::Io { .. })));
+    std::assert_matches!(get(&store, 2), Err(ReadError::Io { .. }));
     check(&open(&dir));
     assert_eq!(unfinished(dir.path()), 0);
 }
@@ -151,12 +151,9 @@ fn every_byte_of_the_footer_is_verified() {
         let mut content = whole.clone();
         content[at] ^= 0x10;
         fs::write(file(&dir, 5), content).unwrap();
-        assert!(
-            matches!(get(&store, 5), Err(ReadError::Damaged { .. })),
-            "byte {at}"
-        );
+        std::assert_matches!(get(&store, 5), Err(ReadError::Damaged { .. }), "byte {at}");
         assert_eq!(store.inventory(), inventory(&[], &[5]));
-        assert!(matches!(get(&store, 5), Err(ReadError::Corrupt(BlockId(5)))));
+        std::assert_matches!(get(&store, 5), Err(ReadError::Corrupt(BlockId(5))));
         put(&store, 5, &data);
         assert_eq!(store.inventory(), inventory(&[5], &[]));
     }
@@ -174,10 +171,7 @@ fn a_file_of_another_size_is_damaged() {
         let mut content = whole.clone();
         content.resize(size, 0);
         fs::write(file(&dir, 5), content).unwrap();
-        assert!(
-            matches!(get(&store, 5), Err(ReadError::Damaged { .. })),
-            "{size} bytes"
-        );
+        std::assert_matches!(get(&store, 5), Err(ReadError::Damaged { .. }), "{size} bytes");
         put(&store, 5, &data);
     }
     // The footer is valid, but the data before it are too short or too long.
@@ -215,7 +209,7 @@ fn damaged_blocks_are_known_after_a_restart() {
     store.close();
     let store = open(&dir);
     assert_eq!(store.inventory(), inventory(&[1], &[2, 3, 4]));
-    assert!(matches!(get(&store, 2), Err(ReadError::Corrupt(_))));
+    std::assert_matches!(get(&store, 2), Err(ReadError::Corrupt(_)));
     assert!(!store.has(BlockId(2)) && store.has(BlockId(1)));
     // A good copy replaces the damaged block; a delete removes it.
     put(&store, 3, b"new");
@@ -272,7 +266,7 @@ fn a_block_is_replaced_in_one_step() {
     assert!(wait(store.delete(BlockId(5))).unwrap());
     let rest = early.next(usize::MAX).unwrap().concat();
     assert_eq!([first, rest].concat(), old);
-    assert!(matches!(get(&store, 5), Err(ReadError::Missing(BlockId(5)))));
+    std::assert_matches!(get(&store, 5), Err(ReadError::Missing(BlockId(5))));
     assert!(!wait(store.delete(BlockId(5))).unwrap());
 }
 
@@ -311,7 +305,7 @@ fn a_new_block_is_not_quarantined_for_the_damage_of_the_old_one() {
     fs::write(file(&dir, 5), content).unwrap();
     let mut reader = store.read(BlockId(5)).unwrap();
     put(&store, 5, b"good");
-    assert!(matches!(reader.next(usize::MAX), Err(ReadError::Damaged { .. })));
+    std::assert_matches!(reader.next(usize::MAX), Err(ReadError::Damaged { .. }));
     assert_eq!(store.inventory(), inventory(&[5], &[]));
     assert_eq!(get(&store, 5).unwrap(), b"good");
 }
@@ -405,7 +399,7 @@ fn reading_a_removed_file_updates_the_index() {
     let mut changes = store.changes();
     changes.borrow_and_update();
     fs::remove_file(file(&dir, 5)).unwrap();
-    assert!(matches!(get(&store, 5), Err(ReadError::Missing(_))));
+    std::assert_matches!(get(&store, 5), Err(ReadError::Missing(_)));
     assert_eq!(store.counts(), (0, 0));
     assert!(changes.has_changed().unwrap());
 }

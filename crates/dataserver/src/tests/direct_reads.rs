@@ -106,7 +106,7 @@ async fn they_can_be_read_over_tls() {
     })
     .await;
     let tls = Tls::open(&security(Role::User, "anna")).unwrap();
-    assert!(matches!(connect(&tls, &node).await, Stream::Tls(_)));
+    std::assert_matches!(connect(&tls, &node).await, Stream::Tls(_));
     reads_blocks_of_every_size(&tls, &node).await;
 }
 

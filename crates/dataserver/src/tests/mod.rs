@@ -527,7 +527,7 @@ async fn a_failed_start_reports_the_reason() {
     );
     let lonely = Settings::new(dir.path(), Vec::new());
     let error = DataServer::start(lonely).await.unwrap_err();
-    assert!(matches!(error, StartError::NobodyToReportTo));
+    std::assert_matches!(error, StartError::NobodyToReportTo);
 }
 
 fn copy_request(block_id: u64, source_address: String) -> CopyBlockRequest {

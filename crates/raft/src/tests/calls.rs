@@ -125,7 +125,7 @@ async fn a_refused_vote_request_is_an_error_and_no_vote() {
             .await
             .unwrap_err(),
     ] {
-        assert!(matches!(error, RPCError::Unreachable(_)), "{error}");
+        std::assert_matches!(error, RPCError::Unreachable(_));
         assert!(error.to_string().contains("is in cluster"), "{error}");
     }
 }
@@ -259,11 +259,9 @@ async fn invalid_requests_are_refused() {
         let request = caller.stamped(futures::stream::iter([good.clone(), bad.clone()]));
         let mut answers = caller.client.append_stream(request).await.unwrap().into_inner();
         let first = answers.message().await.unwrap().unwrap();
-        assert!(
-            matches!(
-                first.outcome,
-                Some(pb::append_response::Outcome::PartialSuccess(_))
-            ),
+        std::assert_matches!(
+            first.outcome,
+            Some(pb::append_response::Outcome::PartialSuccess(_)),
             "{first:?}"
         );
         assert_eq!(

@@ -108,10 +108,7 @@ fn append_responses_survive_encoding_unless_they_are_impossible() {
         (Ok(Some(at(2))), span(Some(3), Some(5))),
         (Err(conflict(3)), span(None, Some(5))),
     ] {
-        assert!(matches!(
-            encoded_and_decoded(result, span),
-            Err(DecodeError::Mismatch(_))
-        ));
+        std::assert_matches!(encoded_and_decoded(result, span), Err(DecodeError::Mismatch(_)));
     }
 }
 
@@ -149,10 +146,10 @@ fn invalid_memberships_are_refused() {
             configs,
             nodes: Default::default(),
         };
-        assert!(matches!(
+        std::assert_matches!(
             Membership::from_proto(membership),
             Err(DecodeError::Membership(_))
-        ));
+        );
     }
 }
 

@@ -287,7 +287,7 @@ async fn flushed_returns_after_the_callbacks_of_all_appends() {
             .await
             .unwrap();
         log.flushed().await;
-        assert!(matches!(flushed.now_or_never(), Some(Ok(Ok(())))), "entry {i}");
+        std::assert_matches!(flushed.now_or_never(), Some(Ok(Ok(()))), "entry {i}");
     }
 }
 

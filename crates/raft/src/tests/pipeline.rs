@@ -258,7 +258,7 @@ async fn a_follower_that_stops_responding_is_a_timeout() {
         .await
         .unwrap();
     let result = results.next().await.unwrap();
-    assert!(matches!(result, Err(RPCError::Timeout(_))), "{result:?}");
+    std::assert_matches!(result, Err(RPCError::Timeout(_)));
     assert!(results.next().await.is_none());
 }
 
@@ -269,7 +269,7 @@ async fn a_response_without_a_request_ends_the_stream() {
     let input = Box::pin(futures::stream::pending());
     let mut results = scene.peer.stream_append(input, option()).await.unwrap();
     let result = results.next().await.unwrap();
-    assert!(matches!(result, Err(RPCError::Unreachable(_))), "{result:?}");
+    std::assert_matches!(result, Err(RPCError::Unreachable(_)));
 }
 
 #[actix_rt::test]

@@ -76,7 +76,7 @@ async fn silent_connections_give_way_to_others() {
     assert_eq!(asked(&gateway.address).await, "HTTP/1.1 403 Forbidden");
     let mut nothing = [0];
     let ended = timeout(EVENTUALLY, silent[0].read(&mut nothing)).await.unwrap();
-    assert!(matches!(ended, Ok(0) | Err(_)), "the oldest one has ended");
+    std::assert_matches!(ended, Ok(0) | Err(_), "the oldest one has ended");
 }
 
 #[tokio::test]

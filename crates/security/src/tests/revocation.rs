@@ -198,7 +198,7 @@ fn only_known_certificates_are_revoked_and_by_their_ca() {
     let dir = cluster.issue(Role::User, "ann");
     for unknown in [&bob, &identity(Role::DataServer, "ann")] {
         let revoked = cluster.authority.revoke(unknown);
-        assert!(matches!(revoked, Err(IssueError::NotIssued(_))), "{revoked:?}");
+        std::assert_matches!(revoked, Err(IssueError::NotIssued(_)));
     }
     let error = Cluster::new()
         .authority

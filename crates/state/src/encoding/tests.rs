@@ -148,7 +148,7 @@ fn a_restore_without_a_place_goes_to_where_the_thing_was() {
         operation: Some(operation),
     };
     let op = operation_from_proto(operation).unwrap();
-    assert!(matches!(op, ClientOp::Restore { from, to } if from == to));
+    std::assert_matches!(op, ClientOp::Restore { from, to } if from == to);
 }
 
 #[test]

@@ -232,7 +232,6 @@ impl World {
         };
         self.blocks()
             .all(is_safe)
-            .then_some(())
             .ok_or_else(|| "one loss would lose a new block".to_owned())
     }
 

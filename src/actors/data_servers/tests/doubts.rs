@@ -67,8 +67,9 @@ async fn the_last_good_replica_is_never_discarded() {
     let harness = leader_with_block(&[1, 2]).await;
     harness.discard("host-1:8001").await.unwrap();
     for holder in ["ds-2", "ds-9"] {
-        assert!(
-            matches!(harness.discard(holder).await, Err(HeartbeatError::Refused(_))),
+        std::assert_matches!(
+            harness.discard(holder).await,
+            Err(HeartbeatError::Refused(_)),
             "{holder}"
         );
     }

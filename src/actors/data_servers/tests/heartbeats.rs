@@ -86,10 +86,10 @@ async fn two_heartbeats_share_one_registration_and_others_do_not_wait() {
         addr: "elsewhere:9000".to_owned(),
         ..heartbeat(1, vec![])
     };
-    assert!(matches!(
+    std::assert_matches!(
         harness.receive(elsewhere).await,
         Err(HeartbeatError::Unavailable(_))
-    ));
+    );
     gate.add_permits(2);
     for answer in [first, second, other] {
         assert_eq!(answer.await.unwrap().unwrap(), Ok(vec![]));

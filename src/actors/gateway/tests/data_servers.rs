@@ -102,10 +102,11 @@ async fn a_maintenance_ends_within_a_day() {
         "{why}"
     );
     rig.change("ds-1", MaintenanceMs(HOUR_MS)).await.unwrap();
-    assert!(matches!(rig.mode(1).await, ServerMode::Maintenance { .. }));
+    std::assert_matches!(rig.mode(1).await, ServerMode::Maintenance { .. });
     rig.change("ds-1", Drain(false)).await.unwrap();
-    assert!(
-        matches!(rig.mode(1).await, ServerMode::Maintenance { .. }),
+    std::assert_matches!(
+        rig.mode(1).await,
+        ServerMode::Maintenance { .. },
         "another decision"
     );
     rig.change("ds-1", MaintenanceMs(0)).await.unwrap();

@@ -104,10 +104,7 @@ async fn who_reads_from_data_servers_waits_until_they_have_the_content() {
     assert_eq!(old.unwrap().block_locations[0].block_id, 1);
     assert_eq!(located.unwrap().blocks[0].content.len(), 0);
     let result = each.unwrap().into_inner().results.remove(0).result;
-    assert!(
-        matches!(result, Some(locate_result::Result::Located(_))),
-        "{result:?}"
-    );
+    std::assert_matches!(result, Some(locate_result::Result::Located(_)));
 }
 
 #[actix::test]

@@ -188,8 +188,9 @@ async fn reflection_lists_every_service_in_both_versions() {
             for symbol in [SERVICE, "dfs_project.StatInfo", "minfs.admin.AdminService"] {
                 let ask = MessageRequest::FileContainingSymbol(symbol.into());
                 let found = services!($version, ask);
-                assert!(
-                    matches!(found, MessageResponse::FileDescriptorResponse(_)),
+                std::assert_matches!(
+                    found,
+                    MessageResponse::FileDescriptorResponse(_),
                     "{symbol}: {found:?}"
                 );
             }

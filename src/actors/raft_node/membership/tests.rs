@@ -362,19 +362,17 @@ fn a_cluster_is_formed_only_when_all_nodes_answer_and_all_are_blank() {
 
     waits(step(true, &[]), "waiting for a (a:1), c (c:1)");
     waits(step(true, &blank(&["c"])), "waiting for a (a:1).");
-    assert!(matches!(step(true, &blank(&["a", "c"])), FormingStep::Form(_)));
+    std::assert_matches!(step(true, &blank(&["a", "c"])), FormingStep::Form(_));
     waits(step(false, &blank(&["a", "c"])), "with --bootstrap");
-    assert!(
-        matches!(next_step(&me, true, &configured[1..2], &[]), FormingStep::Form(_)),
+    std::assert_matches!(
+        next_step(&me, true, &configured[1..2], &[]),
+        FormingStep::Form(_),
         "a cluster of one node"
     );
 
     let mut others = blank(&["a", "c"]);
     others[1].bootstrap = true;
-    assert!(
-        matches!(step(true, &others), FormingStep::Form(_)),
-        "b comes before c"
-    );
+    std::assert_matches!(step(true, &others), FormingStep::Form(_), "b comes before c");
     waits(step(false, &others), "waiting for c to form");
     others[0].bootstrap = true;
     waits(step(true, &others), "waiting for a to form");
@@ -404,10 +402,7 @@ fn an_interrupted_attempt_to_form_a_cluster_continues_with_the_same_id() {
         FormingStep::Form(cluster)
     );
     others[1].cluster = Some(ClusterId::random());
-    assert!(matches!(
-        next_step(&me, true, &configured, &others),
-        FormingStep::Wait(_)
-    ));
+    std::assert_matches!(next_step(&me, true, &configured, &others), FormingStep::Wait(_));
 }
 
 #[test]

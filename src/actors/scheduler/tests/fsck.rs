@@ -303,8 +303,5 @@ fn a_cancelled_pass_ends_after_the_present_slice() {
     assert!(reader.read(|view| view.counters()).is_ok());
     // This happens when the actor is dropped during a pass.
     drop(running);
-    assert!(matches!(
-        reader.read(|view| view.counters()),
-        Err(PassError::Cancelled)
-    ));
+    std::assert_matches!(reader.read(|view| view.counters()), Err(PassError::Cancelled));
 }

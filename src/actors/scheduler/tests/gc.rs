@@ -207,9 +207,7 @@ async fn a_permission_during_a_pass_counts_for_the_next_pass() {
     );
     assert_eq!(harness.actor.send(AllowMassDelete).await.unwrap(), 0);
     harness.gc().await;
-    assert!(
-        matches!(&harness.proposed().await[..], [Op::Upkeep(UpkeepOp::DiscardOrphans { orphans })] if orphans.len() == 90)
-    );
+    std::assert_matches!(&harness.proposed().await[..], [Op::Upkeep(UpkeepOp::DiscardOrphans { orphans })] if orphans.len() == 90);
 }
 
 #[actix::test]

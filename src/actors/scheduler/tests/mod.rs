@@ -338,10 +338,10 @@ async fn the_timers_start_with_the_actor() {
     harness.remove.next().await;
     harness.state.apply(create("/f")).unwrap();
     harness.state.apply(delete("/f")).unwrap();
-    assert!(matches!(
+    std::assert_matches!(
         harness.next_proposal().await,
         Op::Upkeep(UpkeepOp::Reclaim { .. })
-    ));
+    );
 }
 
 #[actix::test]

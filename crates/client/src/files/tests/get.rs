@@ -45,7 +45,7 @@ async fn the_error_names_a_block_without_a_readable_replica() {
     test.data[2].fail_always(DataFault::Refuse(Code::Unavailable));
     let error = test.get("/f").await.unwrap_err();
     let message = error.to_string();
-    assert!(matches!(error, TransferError::DataServers(_)), "{message}");
+    std::assert_matches!(error, TransferError::DataServers(_), "{message}");
     for part in [
         format!("/f: block {block} cannot be read"),
         format!("{}: the DataServer does not have it", test.data[0].addr),
@@ -121,13 +121,13 @@ async fn a_file_that_changes_again_is_reported_as_changed() {
     let files = with_one_job(&test.files);
     test.put(&bytes(64 * KIB * 3), "/f").await.unwrap();
     let error = files.get("/f", &test.local("f"), &change).await.unwrap_err();
-    assert!(matches!(error, TransferError::Changed(_)), "{error}");
+    std::assert_matches!(error, TransferError::Changed(_));
     test.put(&bytes(64 * KIB * 3), "/f").await.unwrap();
     let error = files
         .read_to("/f", io::sink(), Path::new("sink"), &change)
         .await
         .unwrap_err();
-    assert!(matches!(error, TransferError::Changed(_)), "{error}");
+    std::assert_matches!(error, TransferError::Changed(_));
     assert_eq!(test.names(), [""; 0]);
 }
 
@@ -179,7 +179,7 @@ async fn each_way_to_read_a_whole_file_compares_its_checksum() {
         .for_each(|server| server.fail_always(DataFault::Altered));
     let mut opened = test.files.open("/f").await.unwrap();
     let error = opened.read_at(0, usize::MAX).await.unwrap_err();
-    assert!(matches!(error, TransferError::Damaged(_)), "{error}");
+    std::assert_matches!(error, TransferError::Damaged(_));
     let error = tokio::io::copy(&mut opened, &mut tokio::io::sink())
         .await
         .unwrap_err();

@@ -154,7 +154,7 @@ async fn a_copy_has_the_same_content_and_a_damaged_source_is_not_copied() {
         .copy(&test.files, "/f", "/h", &|_| ())
         .await
         .unwrap_err();
-    assert!(matches!(error, TransferError::Damaged(_)), "{error}");
+    std::assert_matches!(error, TransferError::Damaged(_));
     test.cluster.set_blocks("/f", Vec::new());
     let error = test
         .files

@@ -82,7 +82,7 @@ async fn two_stored_replicas_are_enough_and_one_is_not() {
     }
     let error = test.put(&bytes(1), "/c").await.unwrap_err();
     let message = error.to_string();
-    assert!(matches!(error, TransferError::DataServers(_)), "{message}");
+    std::assert_matches!(error, TransferError::DataServers(_), "{message}");
     for part in [
         "is stored on 1 of 3 DataServers",
         "2 must store it",
@@ -177,22 +177,16 @@ async fn a_failed_put_changes_nothing() {
     }
     for path in ["/f", "/g"] {
         let error = test.put(&bytes(64 * KIB * 5), path).await.unwrap_err();
-        assert!(matches!(error, TransferError::DataServers(_)), "{error}");
+        std::assert_matches!(error, TransferError::DataServers(_));
     }
     assert_eq!(test.meta.count("Finalize"), finalized);
     assert_eq!(test.cluster.paths(), ["/f"]);
     let error = test.put(&bytes(1), "/no/such/f").await.unwrap_err();
-    assert!(
-        matches!(error, TransferError::Meta(Error::NotFound(_))),
-        "{error}"
-    );
+    std::assert_matches!(error, TransferError::Meta(Error::NotFound(_)));
     test.cluster.state().data_servers.clear();
     test.cluster.state().data_servers.push("ds:1".into());
     let error = test.put(&bytes(1), "/g").await.unwrap_err();
-    assert!(
-        matches!(error, TransferError::Meta(Error::FailedPrecondition(_))),
-        "{error}"
-    );
+    std::assert_matches!(error, TransferError::Meta(Error::FailedPrecondition(_)));
     assert_eq!(test.files.stat_file("/f").await.unwrap().md5, md5(&old));
 }
 
@@ -203,10 +197,7 @@ async fn a_lost_answer_to_finalize_is_reported_as_unknown_outcome() {
     test.meta.fail_rpc("Finalize", Fault::Lost);
     for content in [bytes(1), bytes(0)] {
         let error = test.put(&content, "/f").await.unwrap_err();
-        assert!(
-            matches!(error, TransferError::Meta(Error::OutcomeUnknown(_))),
-            "{error}"
-        );
+        std::assert_matches!(error, TransferError::Meta(Error::OutcomeUnknown(_)));
     }
 }
 
@@ -244,10 +235,7 @@ async fn a_pipe_is_written_whatever_its_length() {
     test.cluster.state().max_file_size = 2 * MIB as u64;
     let endless = Content::new(Box::new(io::repeat(7)), None, "pipe");
     let error = test.files.put(endless, "/g", &|_| ()).await.unwrap_err();
-    assert!(
-        matches!(error, TransferError::Meta(Error::InvalidArgument(_))),
-        "{error}"
-    );
+    std::assert_matches!(error, TransferError::Meta(Error::InvalidArgument(_)));
     let piped = Content::new(Box::new(io::Cursor::new(bytes(2 * MIB - 1))), None, "pipe");
     test.files.put(piped, "/g", &|_| ()).await.unwrap();
 }

@@ -99,10 +99,7 @@ async fn every_waiting_file_is_told_when_no_server_answers() {
     let begun = std::time::Instant::now();
     for stored in test.put_all(&many(20)).await {
         let error = stored.unwrap_err();
-        assert!(
-            matches!(error, TransferError::Meta(Error::Unavailable(_))),
-            "{error}"
-        );
+        std::assert_matches!(error, TransferError::Meta(Error::Unavailable(_)));
     }
     assert!(begun.elapsed() < Duration::from_secs(4), "{:?}", begun.elapsed());
 }

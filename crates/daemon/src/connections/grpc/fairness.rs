@@ -127,7 +127,7 @@ impl Share {
     /// Too little is free.
     pub fn could_grow_by(&self, more: usize) -> Result<(), Exhausted> {
         let allowed = self.budget.allows(&self.budget.lock(), self.tenant, more);
-        allowed.then_some(()).ok_or(Exhausted)
+        allowed.ok_or(Exhausted)
     }
 
     /// Returns a new, empty reservation for the same tenant in the same budget.

@@ -234,11 +234,8 @@ fn a_damaged_block_is_known_until_it_is_replaced_or_deleted() {
     }
     for head in &contents(&dir, 1).heads[1..] {
         flip(&pack(&dir, 1), head.offset as usize + 500);
-        assert!(matches!(
-            get(&store, head.block.0),
-            Err(ReadError::Damaged { .. })
-        ));
-        assert!(matches!(get(&store, head.block.0), Err(ReadError::Corrupt(_))));
+        std::assert_matches!(get(&store, head.block.0), Err(ReadError::Damaged { .. }));
+        std::assert_matches!(get(&store, head.block.0), Err(ReadError::Corrupt(_)));
     }
     assert_eq!(store.inventory(), inventory(&[1], &[2, 3, 4]));
     let dir = crashed(&dir);

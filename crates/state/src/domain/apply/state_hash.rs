@@ -225,10 +225,7 @@ mod tests {
 
         // The result is the same if this node is a learner.
         let found = compare_hashes(&nodes(&[2, 3, 4]), &ours, &peers);
-        assert!(
-            matches!(found, Comparison::Diverged(Difference { first: 6, .. })),
-            "{found:?}"
-        );
+        std::assert_matches!(found, Comparison::Diverged(Difference { first: 6, .. }));
     }
 
     #[test]
@@ -252,7 +249,7 @@ mod tests {
         // The hashes of learners do not count for the majority.
         let peers = [(2, hashes(6, &[60])), (3, hashes(6, &[60]))].into();
         let found = compare_hashes(&nodes(&[1, 4, 5]), &ours, &peers);
-        assert!(matches!(found, Comparison::Undecided(_)), "{found:?}");
+        std::assert_matches!(found, Comparison::Undecided(_));
     }
 
     #[test]

@@ -209,7 +209,7 @@ fn a_request_of_a_session_happens_once_and_never_after_a_later_one() {
     let session = rig.open_session();
     let request = rig.request(session, 1, &[touch("/a"), touch("/a")]);
     let first = rig.ok(request.clone());
-    assert!(matches!(&first, Outcome::Group(answers) if answers[0].is_ok() && answers[1].is_err()));
+    std::assert_matches!(&first, Outcome::Group(answers) if answers[0].is_ok() && answers[1].is_err());
     rig.ok(remove("/a", false));
     assert_eq!(rig.ok(request.clone()), first);
     assert_eq!(

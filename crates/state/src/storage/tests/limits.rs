@@ -194,16 +194,11 @@ fn a_log_entry_takes_a_bounded_amount_of_work() {
         at(9000, put("/small", b"x", &[1, 2])),
     ];
     let answers = apply(&mut storage, &commands);
-    assert!(
-        matches!(&answers[0], Ok(Outcome::Group(done)) if done.len() == 2 && done.iter().all(Result::is_ok))
-    );
+    std::assert_matches!(&answers[0], Ok(Outcome::Group(done)) if done.len() == 2 && done.iter().all(Result::is_ok));
     assert_eq!(answers[1], Ok(Outcome::Postponed));
-    assert!(matches!(answers[2], Ok(Outcome::Finalized { .. })), "{answers:?}");
+    std::assert_matches!(answers[2], Ok(Outcome::Finalized { .. }), "{answers:?}");
     assert_eq!(paths(&storage), ["/copy-0", "/copy-1", "/f", "/small"]);
-    assert!(matches!(
-        apply(&mut storage, &[large])[0],
-        Ok(Outcome::Created { .. })
-    ));
+    std::assert_matches!(apply(&mut storage, &[large])[0], Ok(Outcome::Created { .. }));
     soundness::decoded(&dump(&storage)).assert_sound(&Default::default());
     assert_hashed(&storage);
 }

@@ -273,10 +273,7 @@ fn a_deleted_thing_comes_back_in_one_step() {
         let dir = tempfile::tempdir().unwrap();
         let mut storage = after(dir.path(), &[&tree, ops].concat());
         let outcome = apply_op(&mut storage, restore(from, to)).unwrap();
-        assert!(
-            matches!(outcome, Outcome::Restored { complete: is, .. } if is == complete),
-            "{what}: {outcome:?}"
-        );
+        std::assert_matches!(outcome, Outcome::Restored { complete: is, .. } if is == complete, "{what}: {outcome:?}");
         assert_eq!(paths(&storage), found, "{what}");
         soundness::decoded(&dump(&storage)).assert_sound(&BTreeSet::new());
     }
@@ -308,10 +305,7 @@ fn an_overwritten_file_gets_its_version_before_again() {
     for (minute, size) in [(3, 5), (4, 7), (5, 5)] {
         let outcome = do_at(&mut storage, minute * MINUTE, restore("/f", "/f"));
         let at = Stamp::end_of((minute - 1) * MINUTE);
-        assert!(
-            matches!(outcome, Outcome::Restored { at: found, complete: true } if found < at),
-            "{outcome:?}"
-        );
+        std::assert_matches!(outcome, Outcome::Restored { at: found, complete: true } if found < at);
         assert_eq!(
             find(&storage, "/f").unwrap().size,
             size,
@@ -639,10 +633,7 @@ fn renames_are_refused_by_the_rules_of_posix() {
     apply_op(&mut storage, rename("/f", "/d", Exchange)).unwrap();
     apply_op(&mut storage, rename("/f/e", "/empty", Yes)).unwrap();
     assert_eq!(paths(&storage), ["/d", "/empty", "/f"]);
-    assert!(matches!(
-        find(&storage, "/d").unwrap().kind,
-        EntryKind::File { .. }
-    ));
+    std::assert_matches!(find(&storage, "/d").unwrap().kind, EntryKind::File { .. });
 }
 
 #[test]

@@ -89,10 +89,7 @@ impl Mount {
         group.returned = [0].into();
         let answer = rig.ok(Op::Session(group));
         let is_done = |it: &Applied| matches!(it, Ok(Outcome::Created { .. } | Outcome::Written { .. }));
-        assert!(
-            matches!(&answer, Outcome::Group(all) if is_done(&all[0])),
-            "{answer:?}"
-        );
+        std::assert_matches!(&answer, Outcome::Group(all) if is_done(&all[0]));
     }
 
     /// Returns whether it had the room.

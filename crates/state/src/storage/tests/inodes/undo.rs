@@ -200,10 +200,10 @@ fn a_deleted_bucket_comes_back_with_its_versions_and_closed_if_its_policy_has_ch
         text("/b/k", "22"),
     ]);
     rig.all([configure("/b", Some("public"), None), remove("/b", true)]);
-    assert!(matches!(
+    std::assert_matches!(
         rig.ok(bring("/b", then, Purpose::Undelete)),
         Outcome::Restored { .. }
-    ));
+    );
     rig.all([]);
     assert_eq!(rig.versions("k"), [Some(2), Some(1)]);
     assert_eq!(rig.entry("/b").attributes.access, RESTORING);
