@@ -255,6 +255,21 @@ def a_full_quota_ends_no_frozen_session(a, b):
 
 
 @check
+def a_walk_through_its_neighbours_ends_no_frozen_session(a, b):
+    minfs("mkdir", "-p", *(remote(a / f"{n}/docs") for n in range(6)))
+    with Mount(remote(a)) as walker, Mount(remote(a)) as writer:
+        session = session_of(writer.path)["id"]
+        for n in range(12):
+            (writer.path / f"5/docs/{n}").write_text("closed")
+        with frozen(writer):
+            os.listdir(walker.path)
+            run("find", *(walker.path / str(n) for n in range(4)))
+            until("it has been silent for longer than a recall allows", lambda: session_of(writer.path)["silent_ms"] > 11_000)
+        sync(writer.path)
+        assert session_of(writer.path)["id"] == session and (b / "5/docs/11").read_text() == "closed"
+
+
+@check
 def a_stream_that_fits_beside_a_booking_ends_no_frozen_session(a, b):
     minfs("quota", remote(a), "--bytes", "64M")
     minfs("mkdir", remote(a / "other"))

@@ -18,7 +18,7 @@ use minfs_client::proto::v1::LeaseManner;
 use minfs_leases::Mode;
 
 use super::reads::SHORT_PAGE;
-use super::{Leases, PATIENCE, READ, State, Way};
+use super::{Leases, PATIENCE, State, Way};
 use crate::fs::Fs;
 use crate::inodes::{Address, ChildName};
 use crate::listing::{PAGE, ReaddirEntry};
@@ -37,7 +37,8 @@ const NAMES: usize = 256;
 /// Lookups count as a tree walk after this many steps to a directory that is no child of the previous one.
 const SIDESTEPS: u32 = 2;
 
-/// Lookups are a weak sign of a walk, so they recall no lease of another mount.
+/// A prefetch recalls no lease of another mount. If that mount were frozen, the recall would end its session and drop its
+/// queued files, for a directory that no program may ever enter.
 const IF_FREE: Way = (Mode::Read, LeaseManner::IfFree);
 
 #[derive(Default)]
@@ -115,7 +116,7 @@ impl State {
     }
 
     /// Returns the directories that a walk visits after `directory`, which is the entry `name` in `parent`.
-    fn next_of_walk(&self, directory: u64, parent: u64, name: &str, way: Way) -> Vec<u64> {
+    fn next_of_walk(&self, directory: u64, parent: u64, name: &str) -> Vec<u64> {
         let following = || self.directories_behind(parent, name);
         let below = self
             .directories_behind(directory, "")
@@ -129,7 +130,7 @@ impl State {
         let is_new = |it: &u64| {
             let known = self.cache.peek(*it);
             !self.ahead.fetches.contains_key(it)
-                && !self.is_declined(*it, way)
+                && !self.is_declined(*it, IF_FREE)
                 && known.is_none_or(|it| !it.is_complete && it.listed.is_empty())
         };
         next.take(2 * MOST).filter(is_new).take(self.room()).collect()
@@ -156,7 +157,7 @@ impl Fs {
                 .state()
                 .walks_by_listing(directory.inode, self.inode_of(place.parent))
         {
-            self.walk_ahead(directory, place, READ, PAGE);
+            self.walk_ahead(directory, place, PAGE);
         }
     }
 
@@ -171,7 +172,7 @@ impl Fs {
                 .state()
                 .walks_by_lookup(directory.inode, self.inode_of(place.parent))
         {
-            self.walk_ahead(directory, &place, IF_FREE, SHORT_PAGE);
+            self.walk_ahead(directory, &place, SHORT_PAGE);
         }
     }
 
@@ -181,14 +182,14 @@ impl Fs {
         if parent.is_present()
             && let Some(next) = state.next_to_examine(parent.inode, name)
         {
-            self.fetch_ahead(&mut state, parent, next, IF_FREE, None);
+            self.fetch_ahead(&mut state, parent, next, None);
         }
     }
 
-    fn walk_ahead(self: &Arc<Self>, directory: &Address, place: &ChildName, way: Way, names: usize) {
+    fn walk_ahead(self: &Arc<Self>, directory: &Address, place: &ChildName, names: usize) {
         let mut state = self.leases.state();
-        let next = state.next_of_walk(directory.inode, self.inode_of(place.parent), &place.name, way);
-        self.fetch_ahead(&mut state, directory, next, way, Some(names));
+        let next = state.next_of_walk(directory.inode, self.inode_of(place.parent), &place.name);
+        self.fetch_ahead(&mut state, directory, next, Some(names));
     }
 
     /// Fetches the lease, the attributes and the first `names` of each of `wanted`, which are in the tree of `directory`.
@@ -197,7 +198,6 @@ impl Fs {
         state: &mut State,
         directory: &Address,
         wanted: Vec<u64>,
-        way: Way,
         names: Option<usize>,
     ) {
         let mut fetches = Vec::new();
@@ -206,7 +206,7 @@ impl Fs {
             let fetch = async move {
                 // Request the lease only once. A speculative prefetch must not repeatedly disturb a client that is
                 // working in that directory.
-                if let Some(answered) = fs.leases.ask(next, way) {
+                if let Some(answered) = fs.leases.ask(next, IF_FREE) {
                     answered.await;
                 }
                 if fs.leases.state().is_valid(next) {

@@ -91,7 +91,6 @@ struct State {
 /// A kind of lease request: read or write, and how it treats the leases of other sessions.
 type Way = (Mode, LeaseManner);
 
-const READ: Way = (Mode::Read, LeaseManner::Plain);
 const WRITE: Way = (Mode::Write, LeaseManner::Plain);
 
 fn operation(action: Action) -> Operation {
