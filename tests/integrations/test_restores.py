@@ -211,19 +211,32 @@ class Restores(unittest.TestCase):
         self.assertTrue(site.json("restore", "/top/sub", "--to", "/look")["is_no_copy"])
         self.assertEqual(site.minfs("cat", "/look/b"), b"new\n")
 
-    def test_an_object_comes_back_although_its_folders_went_with_it(self):
+    def test_objects_come_back_although_their_folders_went_with_them(self):
         site = self.start("--bucket", "data")
-        for restored, keys in [("one/a", ["one/a"]), ("deep/er/a", ["deep/er/a", "deep/b"]), ("top/sub", ["top/sub/a", "top/b"])]:
-            for key in keys:
-                site.s3.put_object(Bucket="data", Key=key, Body=key.encode())
+        site.add_user("anna", "write /data")
+        token = servers.local_tree({"token": site.minfs("user", "token", "anna")}) / "token"
+        as_anna = ["--profile", sites.saved({"token_file": str(token)})]
+        keys = ["u/x/1", "u/x/2", "u/y/3"]
+        for key in keys:
+            site.s3.put_object(Bucket="data", Key=key, Body=key.encode(), ACL="public-read")
+        site.minfs("snapshot", "create", "then")
+        for options, moment in [([], []), (as_anna, []), (as_anna, ["--at", "then"])]:
             for key in keys:
                 site.s3.delete_object(Bucket="data", Key=key)
-            site.minfs("restore", f"/data/{restored}")
-            self.assertEqual(site.s3.get_object(Bucket="data", Key=keys[0])["Body"].read(), keys[0].encode())
-            self.assertEqual([it["Key"] for it in site.s3.list_objects_v2(Bucket="data")["Contents"]], keys[:1])
-            site.s3.delete_object(Bucket="data", Key=keys[0])
-            self.assertEqual(site.s3.list_objects_v2(Bucket="data", Delimiter="/")["KeyCount"], 0)
-        self.assertEqual(site.attempt("restore", "/data/one/never").returncode, 3)
+            self.assertEqual(site.attempt("restore", "/data/u/x/never").returncode, 3)
+            self.assertEqual(site.minfs("ls", "/data"), b"")
+            site.minfs(*options, "restore", *moment, "/data/u/x/2")
+            for path in ("u/x/1", "u/y"):
+                site.minfs(*options, "restore", f"/data/{path}")
+            for key in keys:
+                self.assertEqual(sites.client("s3", site.endpoint).get_object(Bucket="data", Key=key)["Body"].read(), key.encode())
+
+    def test_an_emptied_folder_keeps_its_quota(self):
+        site = self.start("--bucket", "data")
+        site.s3.put_object(Bucket="data", Key="u/a", Body=b"x")
+        site.minfs("quota", "/data/u", "--bytes", "100")
+        site.s3.delete_object(Bucket="data", Key="u/a")
+        self.assertIn(b"100", site.minfs("quota", "/data/u"))
 
     def test_a_restore_says_that_erased_versions_do_not_come_back(self):
         site = self.start("--bucket", "data")

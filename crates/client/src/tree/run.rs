@@ -18,6 +18,7 @@ use minfs_proto::v1::{Change, ConfigureBucket, Copy, Delete, Require, Restored, 
 use tokio::time::Instant;
 
 use super::readable::check_replacement;
+use super::undo::undelete_emptied;
 use super::{
     Action, Listing, Mode, Next, Pair, Plan, Step, Summary, TEMPORARY_SNAPSHOT, TreePath, is_folder,
 };
@@ -233,7 +234,10 @@ impl Run<'_> {
             };
             if action == Action::Create {
                 if self.trial.is_none() {
-                    let operations = self.plan.operations(self.source.moment(), &step, false);
+                    let operations = match undelete_emptied(&present, path, step.pair.node()).await {
+                        Some(undelete) => vec![undelete],
+                        None => self.plan.operations(self.source.moment(), &step, false),
+                    };
                     self.present.change_all(operations).await?;
                 }
                 self.note(&step, false);

@@ -54,14 +54,11 @@ pub fn undo<'a>(
         if is_file && let Some(undone) = undo_save(client, from, to, verifies).await? {
             return Ok(undone);
         }
-        let planned = if from == to {
-            moment_in_deleted_folder(client, from).await?
-        } else if client.find(to).await?.is_none() {
-            moment_to_copy(client, from).await?
-        } else {
-            None
-        };
-        if let Some(at) = planned {
+        if from == to {
+            undelete_folders_above(client, from).await?;
+        } else if client.find(to).await?.is_none()
+            && let Some(at) = moment_to_copy(client, from).await?
+        {
             return Ok(Undone {
                 at,
                 is_complete: false,
@@ -112,40 +109,56 @@ pub async fn deleted_directory<'a>(client: &Client, mut path: &'a str) -> Result
     }
 }
 
-/// Returns the moment before the deletion of `path`, if an S3 gateway has removed the folder above it, too. A gateway
-/// does that when the folder's last object is deleted, so the user does not know that the folder has to be restored.
-async fn moment_in_deleted_folder(client: &Client, path: &str) -> Result<Option<Moment>> {
-    let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
+/// Undeletes the folders that an S3 gateway has removed after the deletion of `path`, because they were empty. The user
+/// has not deleted them, and does not know that they are gone. Does nothing unless `path` was deleted in them.
+///
+/// New directories would not do: the history of the other deleted entries belongs to the original ones.
+async fn undelete_folders_above(client: &Client, path: &str) -> Result<()> {
+    let (parent, _) = path.rsplit_once('/').unwrap_or_default();
     if !matches!(client.find(&format!("{parent}/")).await, Ok(None)) {
-        return Ok(None);
+        return Ok(());
     }
-    let Some((deleted, mut last)) = deleted_directory(client, parent).await? else {
-        return Ok(None);
+    let Some((top, mut last)) = deleted_directory(client, parent).await? else {
+        return Ok(());
     };
-    for name in path[deleted.len()..].split('/').skip(1) {
+    let mut place = by_inode_of_parent(client, top).await?;
+    let mut operations = Vec::new();
+    for name in path[top.len()..].split('/').skip(1) {
         let Some(folder) = last.node.as_ref().filter(|_| is_removed_by_gateway(&last)) else {
-            return Ok(None);
+            return Ok(());
         };
+        operations.push(undelete(&last, place.clone(), place));
+        place = child(folder.inode, name);
         let entries = match client.deleted(child(folder.inode, "")).await {
             // Release 0.6.0 does not list what was deleted in a deleted directory.
-            Err(Error::NotFound(_)) => return Ok(None),
+            Err(Error::NotFound(_)) => return Ok(()),
             entries => entries?,
         };
         let has_name = |it: &Version| it.node.as_ref().is_some_and(|node| node.name == name);
         let Some(entry) = entries.into_iter().filter(has_name).max_by_key(|it| it.until) else {
-            return Ok(None);
+            return Ok(());
         };
         last = entry;
     }
-    let deletion = refill(client, &last, true).await?;
-    // If a directory above has been renamed since, the path meant something else at that moment.
-    let then = client.at(deletion.began).find(path).await?;
-    let is_same = then.map(|it| it.inode) == last.node.map(|it| it.inode);
-    if is_same && !deletion.has_later_write {
-        Ok(Some(deletion.began))
-    } else {
-        Ok(None)
+    match client.change_all(operations).await {
+        // A put or another restore has just brought the folders back.
+        Ok(_) | Err(Error::AlreadyExists(_)) => Ok(()),
+        Err(error) => Err(error),
     }
+}
+
+/// Returns the operation that undeletes `folder` at `path`, if an S3 gateway has removed it with the same attributes.
+pub(super) async fn undelete_emptied(client: &Client, path: &str, folder: &Node) -> Option<Operation> {
+    let last = last_version(client, path)
+        .await
+        .ok()
+        .filter(is_removed_by_gateway)?;
+    let attributes = |it: &Node| (it.inode, it.mode, it.uid, it.gid, it.extended.clone());
+    if last.node.as_ref().map(attributes) != Some(attributes(folder)) {
+        return None;
+    }
+    let place = by_inode_of_parent(client, path).await.ok()?;
+    Some(undelete(&last, place.clone(), place))
 }
 
 /// Returns the moment from which the deleted directory at `path` is copied to another path. [`Client::restore`] would

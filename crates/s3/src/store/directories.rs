@@ -9,7 +9,7 @@ use minfs_client::proto::object_keys::{IMPLICIT, ITSELF};
 use minfs_client::proto::v1::{
     Create, Delete, MoveInside, Require, Restore, SetAttributes, SetRules, Target,
 };
-use minfs_client::{AttributeChange, Error, Kind, Moment, Operation, Reason};
+use minfs_client::{AttributeChange, Error, Kind, Moment, Operation, Quota, Reason};
 
 use crate::store::error::{Result, StoreError};
 use crate::store::session::{Session, TRIES};
@@ -212,7 +212,7 @@ async fn brought_back(session: &Session, bucket: &str, path: &str) -> Option<boo
 }
 
 /// Removes the parent directories of `paths` that are empty and implicit, which means that they existed only to contain
-/// objects.
+/// objects. A directory with a quota stays, because a new directory of that name would have none.
 pub(crate) async fn remove_empty_directories(session: &Session, bucket: &str, paths: &[String]) {
     // The map is ordered by depth, so that the deepest directory is removed first.
     let mut all: BTreeMap<(usize, &str), ()> = BTreeMap::new();
@@ -226,7 +226,9 @@ pub(crate) async fn remove_empty_directories(session: &Session, bucket: &str, pa
         let Ok(node) = session.client().stat(directory).await else {
             continue;
         };
-        let is_needed = node.files > 0 || node.version_files > 0 || !node.extended.contains_key(IMPLICIT);
+        let has_quota = node.quota.unwrap_or_default() != Quota::default();
+        let is_needed =
+            node.files > 0 || node.version_files > 0 || has_quota || !node.extended.contains_key(IMPLICIT);
         // These steps fail if an object has been put into the directory in the meantime, or has replaced it.
         let steps = vec![require(directory, node.version), delete(directory, false)];
         if is_needed || session.client().change_all(steps).await.is_err() {
