@@ -133,7 +133,7 @@ class LikeMinio(unittest.TestCase):
         key = self.site.add_user("uploader", "write /later")
         limit = {"users": {"uploader": {"s3_actions": {"later": ["PutObject"]}}}}
         warning = b"name the bucket later, which does not exist"
-        self.assertNotIn(warning, self.site.attempt("apply", "-n", saved(limit | {"buckets": {"later": {}}})).stderr)
+        self.assertEqual(self.site.json("apply", "-n", saved(limit | {"buckets": {"later": {}}}))["warnings"], [])
         self.assertIn(warning, self.site.attempt("apply", saved(limit)).stderr)
         self.assertIn(b"s3_actions in later: [PutObject]", self.site.minfs("user", "show", "uploader"))
         for old_name in ["/first", "/second"]:

@@ -398,7 +398,8 @@ def test_a_stored_form_is_answered_as_stored(bucket):
         assert [answer.headers[name] for name in ("Location", "ETag", "x-amz-version-id")] == [url, etag, version]
     for fields, status in [
         ({"success_action_redirect": ""}, 204),
-        ({"success_action_redirect": "done.html", "success_action_status": "200"}, 200),
+        ({"success_action_redirect": " ", "success_action_status": "200"}, 200),
+        ({"success_action_redirect": "/dö\nne"}, 303),
         ({"success_action_status": "none"}, 204),
         ({"redirect": "http://localhost/done", "success_action_status": "201"}, 303),
     ]:

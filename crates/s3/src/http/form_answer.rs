@@ -4,8 +4,8 @@
 //! would take the upload for failed. Invariant: a stored upload always gets a status of success or a redirect.
 
 use http::{HeaderValue, StatusCode, header};
+use percent_encoding::{CONTROLS, utf8_percent_encode};
 use quick_xml::escape::partial_escape;
-use reqwest::Url;
 use s3s::HttpResponse;
 
 use crate::handlers::call::StoredForm;
@@ -13,7 +13,7 @@ use crate::http::xml::make_well_formed;
 
 /// Turns the response 204 into the one that the form's `fields` ask for. Does nothing if the upload was refused.
 ///
-/// As in AWS, a URL or a status that is not valid counts as absent.
+/// As in AWS, an empty URL or an unknown status counts as absent. As in MinIO, the URL may be relative.
 pub(super) fn complete(answer: &mut HttpResponse, fields: &[(String, String)]) {
     let Some(stored) = answer.extensions_mut().remove::<StoredForm>() else {
         return;
@@ -21,19 +21,12 @@ pub(super) fn complete(answer: &mut HttpResponse, fields: &[(String, String)]) {
     // If a field is repeated, s3s has checked the last one against the upload policy.
     let field = |name: &str| {
         let (_, value) = fields.iter().rfind(|(found, _)| found == name)?;
-        Some(value.as_str())
+        Some(value.trim()).filter(|value| !value.is_empty())
     };
     let etag = format!("\"{}\"", stored.etag);
-    let redirect = ["success_action_redirect", "redirect"]
-        .into_iter()
-        .find_map(|name| Url::parse(field(name)?).ok());
     let mut location = stored.url.clone();
-    if let Some(mut page) = redirect {
-        page.query_pairs_mut()
-            .append_pair("bucket", &stored.bucket)
-            .append_pair("key", &stored.key)
-            .append_pair("etag", &etag);
-        location = Some(page.into());
+    if let Some(page) = field("success_action_redirect").or(field("redirect")) {
+        location = Some(redirect(page, &stored, &etag));
         *answer.status_mut() = StatusCode::SEE_OTHER;
     } else if field("success_action_status") == Some("200") {
         *answer.status_mut() = StatusCode::OK;
@@ -53,6 +46,17 @@ pub(super) fn complete(answer: &mut HttpResponse, fields: &[(String, String)]) {
             answer.headers_mut().insert(name, value);
         }
     }
+}
+
+/// Returns the URL `page` with the query parameters that describe the stored object.
+fn redirect(page: &str, stored: &StoredForm, etag: &str) -> String {
+    let page = utf8_percent_encode(page, CONTROLS).to_string();
+    let (page, fragment) = page.split_at(page.find('#').unwrap_or(page.len()));
+    let separator = if page.contains('?') { '&' } else { '?' };
+    let query = form_urlencoded::Serializer::new(String::new())
+        .extend_pairs([("bucket", &*stored.bucket), ("key", &stored.key), ("etag", etag)])
+        .finish();
+    format!("{page}{separator}{query}{fragment}").replace(' ', "%20")
 }
 
 /// Returns the body of the response 201.

@@ -11,7 +11,7 @@ mod file;
 mod plan;
 mod users;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
@@ -104,6 +104,7 @@ impl Apply {
             Some((_, failure)) => return Err(failure),
             None => {}
         }
+        let without_bucket = self.limits_without_bucket(client, &setup).await?;
         let is_json = out.json();
         let mut known_at = [Instant::now(); 2];
         for steps in steps.chunk_by(is_same_directory) {
@@ -127,7 +128,7 @@ impl Apply {
             (count, false) => format!("changes made: {count}"),
         };
         out.result(
-            &json!({"dry_run": self.dry_run, "changes": list(&steps), "not_pruned": list(&kept)}),
+            &json!({"dry_run": self.dry_run, "changes": list(&steps), "not_pruned": list(&kept), "warnings": without_bucket}),
             summary,
         );
         for step in kept.iter().filter(|_| !is_json) {
@@ -136,31 +137,32 @@ impl Apply {
                 step.subject, step.what
             )));
         }
-        for (user, bucket) in self.limits_without_bucket(client, &setup).await? {
-            out.remark(printable(&format!(
-                "user {user}: her s3_actions name the bucket {bucket}, which does not exist. They limit no other bucket"
-            )));
+        for warning in &without_bucket {
+            out.remark(printable(warning));
         }
         Ok(Exit::Ok)
     }
 
-    /// Returns each user and bucket of the `s3_actions` for which no bucket exists or is planned. If the name is
-    /// misspelt, the user keeps all her rights in the bucket that was meant.
-    async fn limits_without_bucket<'s>(
-        &self,
-        client: &Client,
-        setup: &'s Setup,
-    ) -> Result<Vec<(&'s str, &'s str)>, Failure> {
-        let mut limits = Vec::new();
+    /// Returns a warning for each bucket in `s3_actions` that neither exists nor is planned. If the name is misspelt,
+    /// the user keeps all her rights in the bucket that was meant.
+    async fn limits_without_bucket(&self, client: &Client, setup: &Setup) -> Result<Vec<String>, Failure> {
+        let mut warnings = Vec::new();
         for user in &setup.users {
             for bucket in user.s3_actions.keys() {
                 let path = clean(&format!("{}/{bucket}", self.root))?;
-                if !setup.directories.contains_key(&path) && client.find(&path).await?.is_none() {
-                    limits.push((user.name.as_str(), bucket.as_str()));
+                let is_planned = setup
+                    .directories
+                    .keys()
+                    .any(|it| Path::new(it).starts_with(&path));
+                if !is_planned && client.find(&path).await?.is_none() {
+                    let user = &user.name;
+                    warnings.push(format!(
+                        "user {user}: the s3_actions name the bucket {bucket}, which does not exist"
+                    ));
                 }
             }
         }
-        Ok(limits)
+        Ok(warnings)
     }
 }
 

@@ -196,7 +196,7 @@ impl Backups<'_> {
             return Ok(outcome(
                 out,
                 &manifest,
-                &description(&manifest, &format!("sound, in {place}")),
+                &description(&manifest, &format!("its metadata are sound, in {place}")),
                 json!({}),
                 &[],
             ));
