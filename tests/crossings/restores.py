@@ -51,6 +51,9 @@ def changes_of(world, door, top, moment, deletes):
         elif now:
             # A bucket that exists keeps its settings.
             changes[path] = replace(now, mode=then.mode, uid=then.uid, gid=then.gid, user=then.user)
+        elif then.is_implicit and not is_in(path, top):
+            # If S3 has removed it, it comes back with its last attributes.
+            changes[path] = replace(then, mode=ANY, uid=ANY, gid=ANY, user=ANY)
         else:
             changes[path] = bucket_that_comes_back(world, door, path, then, path == top) if is_bucket(path) else then
     return {path: node for path, node in changes.items() if node != world.tree.get(path)}

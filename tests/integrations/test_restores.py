@@ -231,6 +231,26 @@ class Restores(unittest.TestCase):
             for key in keys:
                 self.assertEqual(sites.client("s3", site.endpoint).get_object(Bucket="data", Key=key)["Body"].read(), key.encode())
 
+    def test_a_path_keeps_its_history_when_its_folders_are_made_again(self):
+        site = self.start("--bucket", "data")
+        site.add_user("anna", "write /data")
+        token = servers.local_tree({"token": site.minfs("user", "token", "anna")}) / "token"
+        as_anna = ["--profile", sites.saved({"token_file": str(token)})]
+        for top in ("s3", "rm"):
+            path = f"/data/{top}/sub/f"
+            for body in (b"old", b"last"):
+                site.s3.put_object(Bucket="data", Key=f"{top}/sub/f", Body=body)
+            if top == "s3":
+                site.s3.delete_object(Bucket="data", Key="s3/sub/f")
+            else:
+                site.minfs("rm", "-r", "/data/rm")
+            site.minfs(*as_anna, "restore", path, "--to", f"/data/from-{top}")
+            for _ in range(2):
+                self.assertEqual([it["ended_by"] for it in site.json(*as_anna, "log", path)["versions"]], ["replaced", "deleted"])
+                site.minfs("mkdir", "-p", f"/data/{top}/sub")
+            site.minfs(*as_anna, "restore", path)
+            self.assertEqual(site.minfs("cat", path, f"/data/from-{top}"), b"lastlast")
+
     def test_an_emptied_folder_keeps_its_quota(self):
         site = self.start("--bucket", "data")
         site.s3.put_object(Bucket="data", Key="u/a", Body=b"x")

@@ -10,6 +10,7 @@ use crate::shared::failure::{Exit, Failure};
 use crate::shared::listing::ListingRow;
 use crate::shared::moment::At;
 use crate::shared::output::{Output, print_error, printable, time};
+use crate::shared::paths::clean;
 
 /// Show the history of a path: when it changed, how, and who did it
 #[derive(Debug, Args)]
@@ -74,7 +75,7 @@ fn events(versions: &[Version]) -> Vec<Event> {
 
 impl Log {
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
-        let versions = client.history(&self.path).await?;
+        let versions = minfs_client::tree::history(client, &clean(&self.path)?).await?;
         if out.json() {
             let versions = versions.into_iter().filter_map(|version| {
                 let (until, ended_by) = (version.until, version.ended_by());

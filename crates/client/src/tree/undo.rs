@@ -4,12 +4,13 @@
 //! attributes. So the version to bring back is not the previous one, but the newest one with other content.
 
 use futures::future::BoxFuture;
-use minfs_proto::object_keys::VERSIONING;
+use minfs_proto::object_keys::{IMPLICIT, VERSIONING};
 use minfs_proto::v1::{Change, Copy, Require, Version};
 
+use super::former::{self, by_inode_of_parent, is_deleted_directory};
 use super::listing::has_same_bytes;
 use super::readable::check_replacement;
-use super::refill::{child, is_removed_by_gateway, refill, undelete};
+use super::refill::{is_removed_by_gateway, refill, undelete};
 use crate::files::{Files, TransferError, TransferOptions};
 use crate::{Client, Error, Kind, Moment, Node, Operation, Outcome, Result, Target};
 
@@ -54,9 +55,8 @@ pub fn undo<'a>(
         if is_file && let Some(undone) = undo_save(client, from, to, verifies).await? {
             return Ok(undone);
         }
-        if from == to {
-            undelete_folders_above(client, from).await?;
-        } else if client.find(to).await?.is_none()
+        if from != to
+            && client.find(to).await?.is_none()
             && let Some(at) = moment_to_copy(client, from).await?
         {
             return Ok(Undone {
@@ -65,16 +65,25 @@ pub fn undo<'a>(
                 has_same_content: false,
             });
         }
-        let last = last_version(client, from).await;
+        let last = last_anywhere(client, from, from == to).await;
         let (mut at, is_complete) = match client.restore(from, Some(to.into())).await {
             Ok(restored) => (Moment::of_change(restored.at), restored.complete),
             // Only an administrator may search all that was ever deleted. Others restore what they can read.
-            Err(Error::Denied(_)) => undelete_as_writer(client, &last.clone()?, from, to).await?,
+            Err(Error::Denied(_)) => {
+                let (last, place) = last.clone()?;
+                undelete_as_writer(client, &last, place, from, to).await?
+            }
+            // The folders above may be missing because a quota or a right has refused them.
+            Err(Error::NotFound(_))
+                if let Err(refusal @ (Error::FailedPrecondition(_) | Error::Denied(_))) = last =>
+            {
+                return Err(refusal);
+            }
             Err(error) => return Err(error),
         };
-        if let Some(removed) = last
-            .ok()
-            .filter(|last| is_complete && last.until - 1 == at.number())
+        if let Ok((removed, _)) = last
+            && is_complete
+            && removed.until - 1 == at.number()
         {
             let deletion = refill(client, &removed, false).await.map_err(|error| {
                 Error::FailedPrecondition(format!(
@@ -97,11 +106,9 @@ pub fn undo<'a>(
 /// # Errors
 /// Fails if the MetaServers do not answer.
 pub async fn deleted_directory<'a>(client: &Client, mut path: &'a str) -> Result<Option<(&'a str, Version)>> {
-    let is_wanted =
-        |it: &Version| it.ended_by() == Change::Deleted && it.node.as_ref().is_some_and(super::is_folder);
     loop {
         match (last_version(client, path).await, path.rsplit_once('/')) {
-            (Ok(last), _) if is_wanted(&last) => return Ok(Some((path, last))),
+            (Ok(last), _) if is_deleted_directory(&last) => return Ok(Some((path, last))),
             (Err(Error::NotFound(_)), Some((parent, _))) if !parent.is_empty() => path = parent,
             (Err(error @ Error::Unavailable(_)), _) => return Err(error),
             (Ok(_) | Err(_), _) => return Ok(None),
@@ -109,52 +116,35 @@ pub async fn deleted_directory<'a>(client: &Client, mut path: &'a str) -> Result
     }
 }
 
-/// Undeletes the folders that an S3 gateway has removed after the deletion of `path`, because they were empty. The user
-/// has not deleted them, and does not know that they are gone. Does nothing unless `path` was deleted in them.
+/// Returns the last version at `path` that has ended. If that was in a directory that has been deleted since, also returns
+/// the target that finds it there.
 ///
-/// New directories would not do: the history of the other deleted entries belongs to the original ones.
-async fn undelete_folders_above(client: &Client, path: &str) -> Result<()> {
-    let (parent, _) = path.rsplit_once('/').unwrap_or_default();
-    if !matches!(client.find(&format!("{parent}/")).await, Ok(None)) {
-        return Ok(());
-    }
-    let Some((top, mut last)) = deleted_directory(client, parent).await? else {
-        return Ok(());
+/// With `undeletes`, brings back the folders above it that an S3 gateway has removed. New directories would not do,
+/// because the history of the other deleted entries belongs to the original ones.
+async fn last_anywhere(client: &Client, path: &str, undeletes: bool) -> Result<(Version, Option<Target>)> {
+    let error = match last_version(client, path).await {
+        Err(error @ Error::NotFound(_)) => error,
+        last => return Ok((last?, None)),
     };
-    let mut place = by_inode_of_parent(client, top).await?;
-    let mut operations = Vec::new();
-    for name in path[top.len()..].split('/').skip(1) {
-        let Some(folder) = last.node.as_ref().filter(|_| is_removed_by_gateway(&last)) else {
-            return Ok(());
-        };
-        operations.push(undelete(&last, place.clone(), place));
-        place = child(folder.inode, name);
-        let entries = match client.deleted(child(folder.inode, "")).await {
-            // Release 0.6.0 does not list what was deleted in a deleted directory.
-            Err(Error::NotFound(_)) => return Ok(()),
-            entries => entries?,
-        };
-        let has_name = |it: &Version| it.node.as_ref().is_some_and(|node| node.name == name);
-        let Some(entry) = entries.into_iter().filter(has_name).max_by_key(|it| it.until) else {
-            return Ok(());
-        };
-        last = entry;
+    let Some(mut former) = former::find(client, path, 1).await? else {
+        return Err(error);
+    };
+    if let Some(operations) = former.emptied.filter(|_| undeletes) {
+        for result in client.change_each(operations).await? {
+            // A put, `mkdir` or another restore may have made the folder again.
+            if !matches!(result, Err(Error::AlreadyExists(_))) {
+                result?;
+            }
+        }
     }
-    match client.change_all(operations).await {
-        // A put or another restore has just brought the folders back.
-        Ok(_) | Err(Error::AlreadyExists(_)) => Ok(()),
-        Err(error) => Err(error),
-    }
+    Ok((former.versions.pop().ok_or(error)?, Some(former.place)))
 }
 
-/// Returns the operation that undeletes `folder` at `path`, if an S3 gateway has removed it with the same attributes.
+/// Returns the operation that undeletes the implicit `folder` at `path`, if an S3 gateway has removed it.
 pub(super) async fn undelete_emptied(client: &Client, path: &str, folder: &Node) -> Option<Operation> {
-    let last = last_version(client, path)
-        .await
-        .ok()
-        .filter(is_removed_by_gateway)?;
-    let attributes = |it: &Node| (it.inode, it.mode, it.uid, it.gid, it.extended.clone());
-    if last.node.as_ref().map(attributes) != Some(attributes(folder)) {
+    let last = last_version(client, path).await.ok()?;
+    let is_same = last.node.as_ref()?.inode == folder.inode && folder.extended.contains_key(IMPLICIT);
+    if !is_same || !is_removed_by_gateway(&last) {
         return None;
     }
     let place = by_inode_of_parent(client, path).await.ok()?;
@@ -274,19 +264,6 @@ async fn are_equal(files: &Files, file: &Target, at: Moment) -> std::result::Res
     Ok(true)
 }
 
-/// Returns a target that finds `path` in the past even if a directory above it has been renamed since.
-async fn by_inode_of_parent(client: &Client, path: &str) -> Result<Target> {
-    let (parent, name) = path.rsplit_once('/').unwrap_or_default();
-    match client.stat(&format!("{parent}/")).await {
-        Ok(directory) => Ok(Target {
-            directory: directory.inode,
-            path: name.to_owned(),
-        }),
-        Err(Error::Denied(_)) => Ok(path.into()),
-        Err(error) => Err(error),
-    }
-}
-
 /// Returns the newest version at `path` that has ended.
 async fn last_version(client: &Client, path: &str) -> Result<Version> {
     let versions = client.newest_versions(path, FIRST_VERSIONS).await?;
@@ -294,8 +271,15 @@ async fn last_version(client: &Client, path: &str) -> Result<Version> {
     last.ok_or_else(|| Error::NotFound(format!("nothing was deleted: {path}")))
 }
 
-/// Brings `last` back with the right to write. Returns its last moment, and whether nothing is left to do.
-async fn undelete_as_writer(client: &Client, last: &Version, from: &str, to: &str) -> Result<(Moment, bool)> {
+/// Brings `last` back with the right to write. `place` finds it if its directory has been deleted. Returns its last moment,
+/// and whether nothing is left to do.
+async fn undelete_as_writer(
+    client: &Client,
+    last: &Version,
+    place: Option<Target>,
+    from: &str,
+    to: &str,
+) -> Result<(Moment, bool)> {
     let at = Moment::of_change(last.until - 1);
     let is_directory = last.node.as_ref().is_some_and(super::is_folder);
     match client.find(to).await? {
@@ -303,7 +287,11 @@ async fn undelete_as_writer(client: &Client, last: &Version, from: &str, to: &st
             Err(Error::AlreadyExists(format!("already exists: {to}")))
         }
         None if from == to => {
-            let operation = undelete(last, by_inode_of_parent(client, from).await?, to.into());
+            let place = match place {
+                Some(place) => place,
+                None => by_inode_of_parent(client, from).await?,
+            };
+            let operation = undelete(last, place, to.into());
             let is_whole = matches!(client.change(operation).await?, Outcome::Restored(it) if it.complete && it.at == at.number());
             Ok((at, is_whole || !is_directory))
         }

@@ -8,6 +8,7 @@ use minfs_proto::v1;
 use minfs_state::domain::command::Refusal;
 use minfs_state::domain::history::held_space::snapshots_holding_space;
 use minfs_state::domain::history::past::last_that_stood;
+use minfs_state::domain::history::read_versions::place_at;
 use minfs_state::domain::state::{Change, PastEntry, Stamp};
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::domain::tree::walk::{Dentry, LastLink, place_of};
@@ -67,10 +68,7 @@ pub(super) async fn history(
     let asked = (reader.clone(), target.clone());
     if request.deleted {
         let find = move |view: &StateView<'_>| {
-            // A deleted directory that is named by its inode is looked up at its last moment.
-            let deletion = view.directory(asked.1.directory)?.and_then(|it| it.deleted);
-            let at = deletion.map_or(Stamp::PRESENT, Stamp::before);
-            directory_at(view, &asked.0, &asked.1, at)
+            directory_at(view, &asked.0, &asked.1, last_moment(view, asked.1.directory)?)
         };
         let directory = backend.scanner.scan(call, find).await?.inode;
         let read = move |view: &StateView<'_>, from: String, size: usize| {
@@ -81,8 +79,13 @@ pub(super) async fn history(
     }
     let find = move |view: &StateView<'_>| {
         let (look, target) = (asked.0.look(view)?, &asked.1);
-        let place = place_of(view, look.demand(), target, Stamp::PRESENT, LastLink::Keep)?;
-        let place = place.map_err(Refusal::from)?;
+        let at = last_moment(view, target.directory)?;
+        let place = match at {
+            Stamp::PRESENT => {
+                place_of(view, look.demand(), target, at, LastLink::Keep)?.map_err(Refusal::from)?
+            }
+            _ => place_at(view, look.demand(), target, at, LastLink::Keep)??,
+        };
         let first = view.next_past(place.directory, &place.name, Stamp::default())?;
         if place.entry.is_none() && first.is_none_or(|(name, _)| name != place.name) {
             return Err(
@@ -99,6 +102,13 @@ pub(super) async fn history(
         versions(view, &place, after, size)
     };
     Ok(pages(backend.clone(), call, after, read))
+}
+
+/// Returns the moment at which a target that begins at `directory` is looked up: the present, or the last moment of a
+/// deleted directory.
+fn last_moment(view: &StateView<'_>, directory: InodeId) -> Result<Stamp, StorageError> {
+    let deletion = view.directory(directory)?.and_then(|it| it.deleted);
+    Ok(deletion.map_or(Stamp::PRESENT, Stamp::before))
 }
 
 /// Returns the stamp after which a listing must start to contain only the `newest` most recent versions of a name.
