@@ -250,6 +250,11 @@ class Restores(unittest.TestCase):
                 site.minfs("mkdir", "-p", f"/data/{top}/sub")
             site.minfs(*as_anna, "restore", path)
             self.assertEqual(site.minfs("cat", path, f"/data/from-{top}"), b"lastlast")
+            self.assertIn(f"earlier directory /data/{top},".encode(), site.attempt("rm", "-f", "--forever", path).stderr)
+            site.minfs("mv", f"/data/{top}", "/data/aside")
+            site.minfs("rm", "-r", "--forever", f"/data/{top}")
+            site.minfs("mv", "/data/aside", f"/data/{top}")
+            self.assertEqual([site.attempt(command, path).returncode for command in ("log", "restore")], [3, 3])
 
     def test_an_emptied_folder_keeps_its_quota(self):
         site = self.start("--bucket", "data")

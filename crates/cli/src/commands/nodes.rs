@@ -2,6 +2,7 @@
 
 use clap::Args;
 use minfs_client::proto::{refusals, v1};
+use minfs_client::tree::{deleted_directory, former_directory};
 use minfs_client::{Client, Error, Kind, Operation};
 use serde_json::json;
 
@@ -118,6 +119,11 @@ impl Rm {
                 && let Err(error) = self.check_erasable(client, &path).await
             {
                 batch.pretend(out, path, Err(error))?;
+            } else if self.forever
+                && let Some(top) = former_directory(client, &clean(&path)?).await?
+            {
+                let result = self.erase_in_part(client, &path, top, operation).await;
+                batch.pretend(out, path, result)?;
             } else if self.dry_run {
                 let checked = self.check(client, &path).await;
                 batch.pretend(out, path, checked)?;
@@ -134,7 +140,7 @@ impl Rm {
         let (parent, _) = path.rsplit_once('/').unwrap_or_default();
         if !parent.is_empty()
             && matches!(client.find(parent).await, Ok(None))
-            && let Some((top, _)) = minfs_client::tree::deleted_directory(client, parent).await?
+            && let Some((top, _)) = deleted_directory(client, parent).await?
             && client.find(top).await?.is_none()
         {
             let why = format!("{path} is not erased, because {top} is deleted: restore or erase {top}");
@@ -146,6 +152,26 @@ impl Rm {
             });
         }
         Ok(())
+    }
+
+    /// Erases what the present directory has of `path`, and fails because a deleted directory at `top` has more.
+    async fn erase_in_part(
+        &self,
+        client: &Client,
+        path: &str,
+        top: &str,
+        erase: Operation,
+    ) -> Result<(), Error> {
+        if !self.dry_run
+            && let Err(error) = client.change(erase).await
+            && !matches!(error, Error::NotFound(_))
+        {
+            return Err(error);
+        }
+        Err(Error::FailedPrecondition(format!(
+            "{path} keeps its versions from an earlier directory {top}, which was deleted. To erase all of that \
+             directory, first rename the present {top}, and then run `minfs rm -r --forever {top}`"
+        )))
     }
 
     /// Checks for `--dry-run` that `path` could be deleted. It does not check the user's rights, which only a real

@@ -1,4 +1,4 @@
-//! Finds the history of a path in a directory that has been deleted since. `undo` and `minfs log` call this module.
+//! Finds the history of a path in a directory that has been deleted since. `undo`, `minfs log` and `minfs rm` call it.
 //!
 //! The servers keep the history of a name under the inode of its directory. So a path loses sight of its history when a
 //! directory above it is deleted, even if a new directory takes that name. An S3 gateway removes each folder with its
@@ -14,6 +14,8 @@ const SEARCHED: u32 = 16;
 
 /// The history of a path in a deleted directory.
 pub(super) struct Former {
+    /// The length of the path of the topmost deleted directory.
+    top: usize,
     /// The target that finds the entry at earlier moments.
     pub(super) place: Target,
     /// The entry's versions, oldest first. The last one has ended.
@@ -32,6 +34,15 @@ pub async fn history(client: &Client, path: &str) -> Result<Vec<Version>> {
         Err(error @ Error::NotFound(_)) => Ok(find(client, path, 0).await?.ok_or(error)?.versions),
         versions => versions,
     }
+}
+
+/// Returns the path of a deleted directory that holds earlier versions of the normalized `path`, if there is one.
+/// `DeleteForever` of `path` does not erase these versions.
+///
+/// # Errors
+/// Fails if the MetaServers do not answer.
+pub async fn former_directory<'a>(client: &Client, path: &'a str) -> Result<Option<&'a str>> {
+    Ok(find(client, path, 1).await?.map(|former| &path[..former.top]))
 }
 
 /// Finds the newest deleted directory in which `path` has a history. Returns `count` versions, or all for 0.
@@ -53,15 +64,16 @@ pub(super) async fn find(client: &Client, path: &str, count: u32) -> Result<Opti
     Ok(None)
 }
 
-/// Follows `path` down from the deleted `directory`, whose own path is `path[..end]`.
+/// Follows `path` down from the deleted `directory`, whose own path is `path[..top]`.
 async fn find_in(
     client: &Client,
     path: &str,
-    mut end: usize,
+    top: usize,
     mut directory: Version,
     count: u32,
 ) -> Result<Option<Former>> {
-    let mut place = by_inode_of_parent(client, &path[..end]).await?;
+    let mut end = top;
+    let mut place = by_inode_of_parent(client, &path[..top]).await?;
     let mut emptied = Some(Vec::new());
     // Whether the previous component was still inside `directory` when that was deleted.
     let mut was_inside = false;
@@ -78,8 +90,14 @@ async fn find_in(
         end += 1 + name.len();
         let is_last = end == path.len();
         let mut versions = newest(client, place.clone(), if is_last { count } else { 1 }).await?;
+        // The directory may have been undeleted and moved since. Its later changes belong to another path.
+        versions.retain(|it| {
+            it.node
+                .as_ref()
+                .is_some_and(|node| node.version < directory.until)
+        });
         let Some(last) = versions.last_mut() else { break };
-        was_inside = last.until == 0;
+        was_inside = last.until == 0 || last.until > directory.until;
         if is_last {
             if was_inside {
                 // The entry was deleted together with its directory.
@@ -88,6 +106,7 @@ async fn find_in(
                 last.caller = directory.caller;
             }
             return Ok(Some(Former {
+                top,
                 place,
                 versions,
                 emptied,

@@ -66,7 +66,7 @@ use std::time::Duration;
 use minfs_proto::object_keys::IMPLICIT;
 use minfs_proto::v1::{Copy, Delete, SetAttributes};
 
-pub use self::former::history;
+pub use self::former::{former_directory, history};
 pub use self::listing::{Listing, Next, Pair, Since, is_folder};
 use self::listing::{has_lost_object, own_attributes};
 pub use self::undo::{Undone, deleted_directory, undo};
