@@ -210,8 +210,13 @@ fn in_runtime(arguments: Arguments, out: &mut Output, beside: Beside) -> Exit {
         minfs_client::files::writes_given_up().await;
         exit
     });
-    // Do not wait for threads that are blocked on a pipe.
-    runtime.shutdown_background();
+    // After a signal, a thread may still own a temporary file, which it removes when it ends. The wait is limited,
+    // because other threads may be blocked on a pipe.
+    if matches!(exit, Exit::Interrupted | Exit::Terminated) {
+        runtime.shutdown_timeout(std::time::Duration::from_secs(1));
+    } else {
+        runtime.shutdown_background();
+    }
     exit
 }
 
