@@ -143,10 +143,7 @@ fn abbreviated(raw: &str) -> String {
     if raw.len() <= SHOWN {
         return raw.escape_debug().to_string();
     }
-    let mut end = SHOWN;
-    while !raw.is_char_boundary(end) {
-        end -= 1;
-    }
+    let end = raw.floor_char_boundary(SHOWN);
     format!("{}… ({} bytes)", raw[..end].escape_debug(), raw.len())
 }
 

@@ -378,7 +378,8 @@ impl Client {
     }
 
     /// Permanently deletes the entry at `target`, and erases it from the history and from all snapshots. This also
-    /// works for an entry that is already deleted. Copies of the entry are not affected.
+    /// works for an entry that is already deleted. Copies of the entry are not affected, nor are its versions in a deleted
+    /// directory that had the same path: [`former_directory`](crate::tree::former_directory) finds those.
     ///
     /// # Errors
     /// Returns [`Error::NotFound`] if there is nothing to delete, [`Error::FailedPrecondition`] for a non-empty

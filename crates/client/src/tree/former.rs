@@ -4,13 +4,12 @@
 //! directory above it is deleted, even if a new directory takes that name. An S3 gateway removes each folder with its
 //! last object, so this happens without the user's knowledge.
 
+use std::collections::HashSet;
+
 use minfs_proto::v1::{Change, Version};
 
 use super::refill::{child, is_removed_by_gateway, undelete};
 use crate::{Client, Error, Operation, Result, Target};
-
-/// The number of versions of a directory's name that are searched for deleted directories.
-const SEARCHED: u32 = 16;
 
 /// The history of a path in a deleted directory.
 pub(super) struct Former {
@@ -31,7 +30,7 @@ pub(super) struct Former {
 /// Returns [`Error::NotFound`] if the path never existed, or all its versions have expired.
 pub async fn history(client: &Client, path: &str) -> Result<Vec<Version>> {
     match client.history(path).await {
-        Err(error @ Error::NotFound(_)) => Ok(find(client, path, 0).await?.ok_or(error)?.versions),
+        Err(error @ Error::NotFound(_)) => Ok(find(client, path).await?.ok_or(error)?.versions),
         versions => versions,
     }
 }
@@ -42,87 +41,108 @@ pub async fn history(client: &Client, path: &str) -> Result<Vec<Version>> {
 /// # Errors
 /// Fails if the MetaServers do not answer.
 pub async fn former_directory<'a>(client: &Client, path: &'a str) -> Result<Option<&'a str>> {
-    Ok(find(client, path, 1).await?.map(|former| &path[..former.top]))
+    Ok(find(client, path).await?.map(|former| &path[..former.top]))
 }
 
-/// Finds the newest deleted directory in which `path` has a history. Returns `count` versions, or all for 0.
-pub(super) async fn find(client: &Client, path: &str, count: u32) -> Result<Option<Former>> {
-    for (end, _) in path.rmatch_indices('/').filter(|(end, _)| *end > 0) {
-        let versions = newest(client, path[..end].into(), SEARCHED).await?;
-        let inode = |version: &Version| version.node.as_ref().map(|node| node.inode);
-        // A directory that has been undeleted has its history again.
-        let present = versions.last().filter(|last| last.until == 0).and_then(inode);
-        for directory in versions.into_iter().rev() {
-            if is_deleted_directory(&directory)
-                && inode(&directory) != present
-                && let Some(found) = find_in(client, path, end, directory, count).await?
-            {
-                return Ok(Some(found));
+/// A directory that has had the path `path[..end]`, and is deleted or lies in a deleted directory.
+#[derive(Clone)]
+struct Holder {
+    end: usize,
+    place: Target,
+    /// The last version of the nearest deleted directory: this one, or else one above it.
+    deleted: Version,
+    /// Whether this directory was still inside a directory above it when that was deleted.
+    was_inside: bool,
+    /// As in [`Former`], for the directories above this one.
+    emptied: Option<Vec<Operation>>,
+}
+
+/// Finds the newest deleted directory in which `path` has a history. It searches all that the history has, because
+/// `minfs rm --forever` relies on the answer that there is none.
+pub(super) async fn find(client: &Client, path: &str) -> Result<Option<Former>> {
+    for (top, _) in path.rmatch_indices('/').filter(|(top, _)| *top > 0) {
+        let deleted = deleted_directories(&versions_at(client, path[..top].into()).await?);
+        if deleted.is_empty() {
+            continue;
+        }
+        let place = by_inode_of_parent(client, &path[..top]).await?;
+        let mut holders = Vec::from_iter(deleted.into_iter().map(|deleted| Holder {
+            end: top,
+            place: place.clone(),
+            deleted,
+            was_inside: false,
+            emptied: Some(Vec::new()),
+        }));
+        while let Some(holder) = holders.pop() {
+            let (entry, mut versions) = descend(client, path, holder).await?;
+            if entry.end < path.len() {
+                versions.retain(|it| it.until <= entry.deleted.until);
+                holders.extend(deleted_directories(&versions).into_iter().map(|deleted| Holder {
+                    deleted,
+                    was_inside: false,
+                    ..entry.clone()
+                }));
+                holders.extend(entry.was_inside.then_some(entry));
+            } else if let Some(last) = versions.last_mut() {
+                if entry.was_inside {
+                    last.until = entry.deleted.until;
+                    last.set_ended_by(Change::Deleted);
+                    last.caller = entry.deleted.caller;
+                }
+                return Ok(Some(Former {
+                    top,
+                    place: entry.place,
+                    versions,
+                    emptied: entry.emptied,
+                }));
             }
         }
     }
     Ok(None)
 }
 
-/// Follows `path` down from the deleted `directory`, whose own path is `path[..top]`.
-async fn find_in(
-    client: &Client,
-    path: &str,
-    top: usize,
-    mut directory: Version,
-    count: u32,
-) -> Result<Option<Former>> {
-    let mut end = top;
-    let mut place = by_inode_of_parent(client, &path[..top]).await?;
-    let mut emptied = Some(Vec::new());
-    // Whether the previous component was still inside `directory` when that was deleted.
-    let mut was_inside = false;
-    for name in path[end + 1..].split('/') {
-        if was_inside {
-            place.path = format!("{}/{name}", place.path);
-        } else {
-            emptied = emptied.filter(|_| is_removed_by_gateway(&directory));
-            if let Some(operations) = &mut emptied {
-                operations.push(undelete(&directory, place, path[..end].into()));
-            }
-            place = child(directory.node.as_ref().map_or(0, |node| node.inode), name);
+/// Moves `holder` on to the next name of `path`, and returns it with the versions of that name.
+async fn descend(client: &Client, path: &str, mut holder: Holder) -> Result<(Holder, Vec<Version>)> {
+    let (above, below) = path.split_at(holder.end);
+    let name = below.split('/').nth(1).unwrap_or_default();
+    let deleted = &holder.deleted;
+    if holder.was_inside {
+        holder.place.path = format!("{}/{name}", holder.place.path);
+    } else {
+        holder.emptied = holder.emptied.filter(|_| is_removed_by_gateway(deleted));
+        if let Some(operations) = &mut holder.emptied {
+            operations.push(undelete(deleted, holder.place, above.into()));
         }
-        end += 1 + name.len();
-        let is_last = end == path.len();
-        let mut versions = newest(client, place.clone(), if is_last { count } else { 1 }).await?;
-        // The directory may have been undeleted and moved since. Its later changes belong to another path.
-        versions.retain(|it| {
-            it.node
-                .as_ref()
-                .is_some_and(|node| node.version < directory.until)
-        });
-        let Some(last) = versions.last_mut() else { break };
-        was_inside = last.until == 0 || last.until > directory.until;
-        if is_last {
-            if was_inside {
-                // The entry was deleted together with its directory.
-                last.until = directory.until;
-                last.set_ended_by(Change::Deleted);
-                last.caller = directory.caller;
-            }
-            return Ok(Some(Former {
-                top,
-                place,
-                versions,
-                emptied,
-            }));
-        } else if is_deleted_directory(last) {
-            directory = last.clone();
-        } else if !was_inside {
-            break;
-        }
+        holder.place = child(inode(deleted), name);
     }
-    Ok(None)
+    holder.end += 1 + name.len();
+    let mut versions = versions_at(client, holder.place.clone()).await?;
+    // The directory may have been undeleted and moved since. Its later changes belong to another path.
+    versions.retain(|it| it.node.as_ref().is_some_and(|node| node.version < deleted.until));
+    holder.was_inside = versions
+        .last()
+        .is_some_and(|last| last.until == 0 || last.until > deleted.until);
+    Ok((holder, versions))
 }
 
-/// Returns the newest versions at `target`, or none if it has no history that the user may read.
-async fn newest(client: &Client, target: Target, count: u32) -> Result<Vec<Version>> {
-    match client.newest_versions(target, count).await {
+/// Returns the last deletion of each directory among the `versions` of a name, oldest first. It leaves out a directory
+/// that has been undeleted there, which has its history again.
+fn deleted_directories(versions: &[Version]) -> Vec<Version> {
+    let present = versions.last().filter(|last| last.until == 0);
+    let mut seen: HashSet<u64> = present.map(inode).into_iter().collect();
+    let newest_first = versions.iter().rev().filter(|it| is_deleted_directory(it));
+    let mut deleted = Vec::from_iter(newest_first.filter(|it| seen.insert(inode(it))).cloned());
+    deleted.reverse();
+    deleted
+}
+
+fn inode(version: &Version) -> u64 {
+    version.node.as_ref().map_or(0, |node| node.inode)
+}
+
+/// Returns the versions at `target`, or none if it has no history that the user may read.
+async fn versions_at(client: &Client, target: Target) -> Result<Vec<Version>> {
+    match client.history(target).await {
         Err(Error::NotFound(_) | Error::Denied(_) | Error::FailedPrecondition(_)) => Ok(Vec::new()),
         versions => versions,
     }

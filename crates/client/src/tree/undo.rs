@@ -126,7 +126,7 @@ async fn last_anywhere(client: &Client, path: &str, undeletes: bool) -> Result<(
         Err(error @ Error::NotFound(_)) => error,
         last => return Ok((last?, None)),
     };
-    let Some(mut former) = former::find(client, path, 1).await? else {
+    let Some(mut former) = former::find(client, path).await? else {
         return Err(error);
     };
     if let Some(operations) = former.emptied.filter(|_| undeletes) {
