@@ -202,7 +202,7 @@ impl Restore {
                 warn(format!("{} more become public", exposure.others));
             }
             for path in &without_quota {
-                warn(format!("{path} is made anew, and has no quota"));
+                warn(format!("{path} was missing, too, and comes back without a quota"));
             }
             for path in &summary.without_versions {
                 warn(format!(
