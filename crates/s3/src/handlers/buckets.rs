@@ -8,7 +8,7 @@ use s3s::{S3Request, S3Response, S3Result, s3_error};
 use crate::handlers::acl::{acl_in, acl_in_the_way, for_bucket, resolved};
 use crate::handlers::authorizer::Authorizer;
 use crate::handlers::call::Call;
-use crate::handlers::fields::{for_xml, owner, time_of_change};
+use crate::handlers::fields::{for_xml, no_content, owner, time_of_change};
 use crate::handlers::policy::ownership_named;
 use crate::policy::access::AccessDocument;
 use crate::settings::DEFAULT_REGION;
@@ -136,10 +136,7 @@ pub(crate) async fn delete_bucket(
         ));
     }
     buckets::delete_bucket(&call.session, bucket).await?;
-    Ok(S3Response::with_status(
-        DeleteBucketOutput {},
-        http::StatusCode::NO_CONTENT,
-    ))
+    Ok(no_content(DeleteBucketOutput {}))
 }
 
 pub(crate) async fn get_bucket_versioning(

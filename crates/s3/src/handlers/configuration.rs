@@ -11,7 +11,7 @@ use time::{OffsetDateTime, UtcOffset};
 use crate::handlers::call::Call;
 use crate::handlers::errors::custom_error;
 use crate::handlers::extensions::{MoreElements, response_with};
-use crate::handlers::fields::for_xml;
+use crate::handlers::fields::{for_xml, no_content};
 use crate::store::buckets;
 use crate::store::clock::new_id;
 use crate::store::rules::{MAX_RULES, RawRules};
@@ -106,17 +106,9 @@ pub(crate) async fn delete_bucket_cors(
     call: &Call,
     request: S3Request<DeleteBucketCorsInput>,
 ) -> S3Result<S3Response<DeleteBucketCorsOutput>> {
-    buckets::set_bucket::<()>(
-        &call.session,
-        &request.input.bucket,
-        bucket_attributes::CORS,
-        None,
-    )
-    .await?;
-    Ok(S3Response::with_status(
-        DeleteBucketCorsOutput {},
-        http::StatusCode::NO_CONTENT,
-    ))
+    let bucket = &request.input.bucket;
+    buckets::set_bucket::<()>(&call.session, bucket, bucket_attributes::CORS, None).await?;
+    Ok(no_content(DeleteBucketCorsOutput {}))
 }
 
 /// The element of an `Expiration` with which MinIO deletes all versions of an object.
@@ -224,8 +216,5 @@ pub(crate) async fn delete_bucket_lifecycle(
     request: S3Request<DeleteBucketLifecycleInput>,
 ) -> S3Result<S3Response<DeleteBucketLifecycleOutput>> {
     buckets::set_lifecycle(&call.session, &request.input.bucket, None).await?;
-    Ok(S3Response::with_status(
-        DeleteBucketLifecycleOutput {},
-        http::StatusCode::NO_CONTENT,
-    ))
+    Ok(no_content(DeleteBucketLifecycleOutput {}))
 }

@@ -9,7 +9,7 @@ use crate::handlers::authorizer::{Authorizer, InBucket};
 use crate::handlers::call::Call;
 use crate::handlers::conditions::{if_match, seconds};
 use crate::handlers::errors::error;
-use crate::handlers::fields::{for_xml, is_true};
+use crate::handlers::fields::{for_xml, is_true, no_content};
 use crate::handlers::lock::BYPASS;
 use crate::policy::access::Verdict;
 use crate::policy::actions::Action;
@@ -68,7 +68,7 @@ pub(crate) async fn delete_object(
         version_id: deleted.version,
         ..DeleteObjectOutput::default()
     };
-    Ok(S3Response::with_status(output, http::StatusCode::NO_CONTENT))
+    Ok(no_content(output))
 }
 
 pub(crate) async fn delete_objects(

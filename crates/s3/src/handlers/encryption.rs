@@ -11,7 +11,7 @@ use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
 
 use crate::handlers::call::Call;
 use crate::handlers::errors::{custom_error, not_implemented};
-use crate::handlers::fields::text_of;
+use crate::handlers::fields::{no_content, text_of};
 use crate::policy::access::{AccessDocument, Encryption};
 use crate::store::sealed::CustomerKey;
 use crate::store::{access, buckets};
@@ -280,8 +280,5 @@ pub(crate) async fn delete_bucket_encryption(
         Ok::<_, S3Error>(())
     };
     access::change(&call.session, &request.input.bucket, remove).await?;
-    Ok(S3Response::with_status(
-        DeleteBucketEncryptionOutput {},
-        StatusCode::NO_CONTENT,
-    ))
+    Ok(no_content(DeleteBucketEncryptionOutput {}))
 }

@@ -1,13 +1,13 @@
 //! Helpers for the fields and headers that many requests and responses share.
 
-use http::{HeaderMap, Uri};
+use http::{HeaderMap, StatusCode, Uri};
 use minfs_client::files::time_of;
 use minfs_client::proto::imported::Imported;
 use minfs_client::proto::v1::ObjectVersion;
 use minfs_client::{Moment, Node};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use s3s::dto::{EncodingType, Owner, Timestamp};
-use s3s::{S3Result, s3_error};
+use s3s::{S3Response, S3Result, s3_error};
 
 use crate::store::objects::last_modified_ms;
 
@@ -21,6 +21,10 @@ const ENCODED: AsciiSet = NON_ALPHANUMERIC
     .remove(b'.')
     .remove(b'~')
     .remove(b'/');
+
+pub(crate) fn no_content<T>(output: T) -> S3Response<T> {
+    S3Response::with_status(output, StatusCode::NO_CONTENT)
+}
 
 /// Returns the page size of a listing: the requested number of entries, limited to `MAX_KEYS`.
 ///

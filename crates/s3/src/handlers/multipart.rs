@@ -12,7 +12,7 @@ use crate::handlers::checksums::{checksum_fields, checksum_headers, checksums_in
 use crate::handlers::conditions::expected_by;
 use crate::handlers::content::Arriving;
 use crate::handlers::encryption::{encryption_headers, key_to_read, key_to_write};
-use crate::handlers::fields::{Encoding, for_xml, key_of_marker, limit, owner, time_of_change};
+use crate::handlers::fields::{Encoding, for_xml, key_of_marker, limit, no_content, owner, time_of_change};
 use crate::handlers::properties::new_object;
 use crate::store::complete::{self, Completion, NamedPart};
 use crate::store::sealed::Unlocked;
@@ -270,10 +270,7 @@ pub(crate) async fn abort_multipart_upload(
 ) -> S3Result<S3Response<AbortMultipartUploadOutput>> {
     let input = request.input;
     uploads::abort_upload(&call.session, &input.bucket, &input.key, &input.upload_id).await?;
-    Ok(S3Response::with_status(
-        AbortMultipartUploadOutput::default(),
-        http::StatusCode::NO_CONTENT,
-    ))
+    Ok(no_content(AbortMultipartUploadOutput::default()))
 }
 
 /// Builds the entry for one upload in a listing. `began` is the stamp at which the upload was created, and `name` is

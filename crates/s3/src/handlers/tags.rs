@@ -8,7 +8,7 @@ use s3s::{S3Request, S3Response, S3Result, s3_error};
 
 use crate::handlers::authorizer::Authorizer;
 use crate::handlers::call::Call;
-use crate::handlers::fields::{for_xml, tags_in};
+use crate::handlers::fields::{for_xml, no_content, tags_in};
 use crate::policy::actions::Action;
 use crate::store::settings::bucket_attributes;
 use crate::store::{buckets, fields};
@@ -122,10 +122,7 @@ pub(crate) async fn delete_object_tagging(
         &none,
     )
     .await?;
-    Ok(S3Response::with_status(
-        DeleteObjectTaggingOutput { version_id },
-        http::StatusCode::NO_CONTENT,
-    ))
+    Ok(no_content(DeleteObjectTaggingOutput { version_id }))
 }
 
 pub(crate) async fn get_bucket_tagging(
@@ -145,13 +142,8 @@ pub(crate) async fn put_bucket_tagging(
     request: S3Request<PutBucketTaggingInput>,
 ) -> S3Result<S3Response<PutBucketTaggingOutput>> {
     let tags = tags_of(request.input.tagging, MAX_BUCKET_TAGS)?;
-    buckets::set_bucket(
-        &call.session,
-        &request.input.bucket,
-        bucket_attributes::TAGS,
-        Some(&tags),
-    )
-    .await?;
+    let bucket = &request.input.bucket;
+    buckets::set_bucket(&call.session, bucket, bucket_attributes::TAGS, Some(&tags)).await?;
     Ok(S3Response::new(PutBucketTaggingOutput {}))
 }
 
@@ -159,17 +151,9 @@ pub(crate) async fn delete_bucket_tagging(
     call: &Call,
     request: S3Request<DeleteBucketTaggingInput>,
 ) -> S3Result<S3Response<DeleteBucketTaggingOutput>> {
-    buckets::set_bucket::<()>(
-        &call.session,
-        &request.input.bucket,
-        bucket_attributes::TAGS,
-        None,
-    )
-    .await?;
-    Ok(S3Response::with_status(
-        DeleteBucketTaggingOutput {},
-        http::StatusCode::NO_CONTENT,
-    ))
+    let bucket = &request.input.bucket;
+    buckets::set_bucket::<()>(&call.session, bucket, bucket_attributes::TAGS, None).await?;
+    Ok(no_content(DeleteBucketTaggingOutput {}))
 }
 
 #[cfg(test)]
