@@ -256,6 +256,17 @@ class Restores(unittest.TestCase):
             site.minfs("mv", "/data/aside", f"/data/{top}")
             self.assertEqual([site.attempt(command, path).returncode for command in ("log", "restore")], [3, 3])
 
+    def test_a_path_is_found_behind_many_later_folders_of_the_same_name(self):
+        site = self.start("--bucket", "data")
+        for top, renewed in (("/data/a", "/data/a"), ("/data/b", "/data/b/sub")):
+            site.s3.put_object(Bucket="data", Key=f"{top[-1]}/sub/secret", Body=b"x")
+            for folder in [renewed] * 20 + [top]:
+                site.minfs("rm", "-r", folder)
+                site.minfs("mkdir", "-p", f"{top}/sub")
+            self.assertEqual(site.attempt("rm", "-f", "--forever", f"{top}/sub/secret").returncode, 5)
+            site.minfs("restore", f"{top}/sub/secret")
+            self.assertEqual(site.minfs("cat", f"{top}/sub/secret"), b"x")
+
     def test_an_emptied_folder_keeps_its_quota(self):
         site = self.start("--bucket", "data")
         site.s3.put_object(Bucket="data", Key="u/a", Body=b"x")
