@@ -33,7 +33,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
-use minfs_proto::dfs::{CreateNodeRequest, FileType, ListDirectoryRequest};
+use minfs_proto::dfs::{CreateNodeRequest, FileType};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::task::JoinHandle;
@@ -43,6 +43,8 @@ use tonic::transport::Channel;
 use bytes::Unflushed;
 use machine::{Failure, Preload};
 use support::cluster::{Cluster, EVENTUALLY, Setup, turn};
+use support::requests;
+use support::setting;
 use support::wait::{eventually, until};
 
 /// The directory of the clients' files.
@@ -52,12 +54,6 @@ const DIRECTORY: &str = "/files";
 const CLIENTS: u64 = 4;
 
 type Node = MetaServerServiceClient<Channel>;
-
-fn setting(name: &str, otherwise: u64) -> u64 {
-    std::env::var(name).map_or(otherwise, |text| {
-        text.parse().unwrap_or_else(|_| panic!("{name}={text}"))
-    })
-}
 
 #[tokio::test]
 async fn a_failed_flush_leaves_no_hole_in_the_log() {
@@ -390,15 +386,12 @@ impl Trial {
                 let (path, answer) = if delete {
                     let path = ours.swap_remove(random.random_range(0..ours.len()));
                     files.lock().unwrap().insert(path.clone(), Known::Unclear);
-                    let request = support::requests::delete(&path, false);
+                    let request = requests::delete(&path, false);
                     (path, bounded(node.delete_node(request)).await)
                 } else {
                     let path = format!("{DIRECTORY}/{:07}", next.fetch_add(1, Ordering::Relaxed));
                     files.lock().unwrap().insert(path.clone(), Known::Unclear);
-                    let request = CreateNodeRequest {
-                        path: path.clone(),
-                        r#type: FileType::File.into(),
-                    };
+                    let request = requests::create(&path, FileType::File);
                     (path, bounded(node.create_node(request)).await)
                 };
                 if answer.is_none() {
@@ -427,16 +420,11 @@ async fn bounded<T>(asked: impl Future<Output = Result<T, tonic::Status>>) -> Op
 
 /// The names in the clients' directory. Makes the directory if it is missing.
 async fn list(node: &mut Node) -> Option<BTreeSet<String>> {
-    let list = ListDirectoryRequest {
-        path: DIRECTORY.to_owned(),
-    };
+    let list = requests::list(DIRECTORY);
     let listed = match node.list_directory(list).await {
         Ok(listed) => listed.into_inner().nodes,
         Err(status) if status.code() == Code::NotFound => {
-            let create = CreateNodeRequest {
-                path: DIRECTORY.to_owned(),
-                r#type: FileType::Directory.into(),
-            };
+            let create = requests::create(DIRECTORY, FileType::Directory);
             bounded(node.create_node(create)).await?;
             return None;
         }

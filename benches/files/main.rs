@@ -35,6 +35,7 @@ use std::time::{Duration, Instant};
 use support::blocks::{DataServers, content};
 use support::cluster::{Cluster, Setup};
 use support::minfs::done;
+use support::setting;
 
 /// The benchmark uses the same allocator as the `minfs` command.
 #[global_allocator]
@@ -56,10 +57,6 @@ fn main() {
         .unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     runtime.unwrap().block_on(measure());
-}
-
-fn setting(name: &str, default: usize) -> usize {
-    std::env::var(name).map_or(default, |value| value.parse().unwrap())
 }
 
 /// Whether the case of this name is measured.

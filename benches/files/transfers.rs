@@ -7,9 +7,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use minfs_client::files::{Content, Files, TransferOptions};
-use minfs_client::{Client, Kind, Options, Source};
+use minfs_client::{Client, Kind};
 use minfs_proto::admin::Right;
-use minfs_security::{Mode, Role};
+use minfs_security::Role;
 
 use super::seaweed::Seaweed;
 use super::support::blocks::{DataServers, content};
@@ -57,13 +57,7 @@ impl System {
         let mut cluster = Cluster::new(Setup::default());
         let data = DataServers::secured(&mut cluster, 4, &[(Role::User, "anna")]).await;
         cluster.add_user("anna", TOP, Right::Write).await;
-        let options = Options {
-            tls: cluster.tls_of("anna", Mode::Required),
-            ..Options::default()
-        };
-        let client = Client::connect(Source::servers(&cluster.servers()).unwrap(), options)
-            .await
-            .unwrap();
+        let client = cluster.client_of("anna").await;
         client.create(TOP, Kind::Directory).await.unwrap();
         System::of(cluster, data, client)
     }

@@ -7,8 +7,8 @@
 
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
+use minfs_proto::dfs::FileType;
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
-use minfs_proto::dfs::{CreateNodeRequest, FileType, GetNodeInfoRequest, ListDirectoryRequest};
 use minfs_proto::v1;
 use minfs_proto::v1::file_system_client::FileSystemClient;
 use tonic::transport::Channel;
@@ -98,10 +98,7 @@ impl MinfsConnection {
     }
 
     async fn create_node(&mut self, path: &str, r#type: FileType) -> Result<(), String> {
-        let request = CreateNodeRequest {
-            path: path.to_owned(),
-            r#type: r#type as i32,
-        };
+        let request = requests::create(path, r#type);
         let answer = self.client.create_node(request).await;
         succeeded(
             answer.map(|answer| answer.into_inner().success),
@@ -111,9 +108,7 @@ impl MinfsConnection {
     }
 
     pub async fn stat(&mut self, file: &File) -> Result<(), String> {
-        let request = GetNodeInfoRequest {
-            path: file.path.clone(),
-        };
+        let request = requests::stat(&file.path);
         let answer = self.client.get_node_info(request).await;
         let right = answer.map(|answer| {
             let stat = answer.into_inner().stat_info;
@@ -141,12 +136,7 @@ impl MinfsConnection {
             to: target(to),
             replace: v1::Replace::No.into(),
         };
-        let request = v1::ChangeRequest {
-            operations: vec![v1::Operation {
-                operation: Some(v1::operation::Operation::Rename(rename)),
-            }],
-            atomic: false,
-        };
+        let request = requests::change([v1::operation::Operation::Rename(rename)]);
         let answer = self.files.change(request).await;
         succeeded(
             answer.map(|answer| answer.into_inner().results.len() == 1),
@@ -156,9 +146,7 @@ impl MinfsConnection {
     }
 
     pub async fn list(&mut self, directory: &str) -> Result<usize, String> {
-        let request = ListDirectoryRequest {
-            path: directory.to_owned(),
-        };
+        let request = requests::list(directory);
         match self.client.list_directory(request).await {
             Ok(answer) => Ok(answer.into_inner().nodes.len()),
             Err(status) => Err(format!("MinFS: ListDirectory of {directory}: {status}")),

@@ -14,10 +14,7 @@ pub fn run(measure: impl Future<Output = Result<(), String>>) -> ExitCode {
     if !std::env::args().any(|argument| argument == "--bench") {
         return ExitCode::SUCCESS;
     }
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = tokio::runtime::LocalRuntime::new().unwrap();
     match runtime.block_on(until_interrupted(measure)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -16,13 +16,15 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use minfs_proto::admin::GetUpkeepResponse;
-use minfs_proto::dfs::{BlockLocations, FinalizeWriteRequest};
+use minfs_proto::dfs::BlockLocations;
 use prost::Message;
 use tokio::time::sleep;
 use tonic::codegen::http::uri::PathAndQuery;
 
 use fleet::Fleet;
 use support::cluster::{Cluster, Setup};
+use support::requests;
+use support::setting;
 
 /// The benchmark uses the servers' allocator, because the simulated DataServers share the machine with the servers that
 /// are measured.
@@ -50,10 +52,6 @@ fn main() {
     }
 }
 
-fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |value| value.parse().unwrap())
-}
-
 /// A `GetBlockLocationsResponse` whose blocks stay encoded. The first few show where all are.
 #[derive(Message)]
 struct Allocation {
@@ -75,7 +73,7 @@ impl Site {
     async fn write(&mut self, blocks: u64) {
         self.files += 1;
         let (path, size) = (format!("/{}", self.files), (blocks * BLOCK) as i64);
-        let request = tonic::Request::new(support::requests::locations(&path, size));
+        let request = tonic::Request::new(requests::locations(&path, size));
         let mut grpc =
             tonic::client::Grpc::new(self.cluster.channel(self.leader)).max_decoding_message_size(64 << 20);
         grpc.ready().await.unwrap();
@@ -108,12 +106,7 @@ impl Site {
                 .map(|index| first.block_id + index);
             self.fleet.store(addr, &Vec::from_iter(held));
         }
-        let finalized = FinalizeWriteRequest {
-            path,
-            inode,
-            size,
-            ..FinalizeWriteRequest::default()
-        };
+        let finalized = requests::finalize(&path, inode, size, "");
         self.cluster
             .raw(self.leader)
             .finalize_write(finalized)

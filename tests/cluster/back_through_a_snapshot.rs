@@ -73,9 +73,9 @@ async fn a_follower_comes_back_through_a_snapshot() {
 
     // The follower's vote counts again: when the other follower is down, a write needs it.
     let other = cluster
-        .all()
+        .others(leader)
         .into_iter()
-        .find(|n| *n != leader && *n != follower)
+        .find(|n| *n != follower)
         .unwrap();
     cluster.kill(other);
     client.create("/with-it", Kind::File).await.unwrap();

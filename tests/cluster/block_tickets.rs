@@ -5,15 +5,14 @@ use std::io::ErrorKind;
 use std::net::TcpListener;
 
 use futures::{StreamExt, stream};
+use minfs_client::Client;
 use minfs_client::files::{Content, Files, TransferOptions};
-use minfs_client::{Client, Options, Source};
 use minfs_dataserver::testing::{self, Peer, chunk, first, unfinished};
 use minfs_proto::admin::Right;
 use minfs_proto::blocks::blocks_client::BlocksClient;
 use minfs_proto::blocks::{NewBlock, WriteRequest, WriteResult};
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
 use minfs_proto::dfs::{CopyBlockRequest, WriteBlockMetadata};
-use minfs_proto::metadata::REQUEST_ID;
 use minfs_proto::v1::{Block, Finalize};
 use minfs_security::old_clients::address_for_old_clients;
 use minfs_security::{Mode, Role};
@@ -57,7 +56,7 @@ impl Site {
         for user in ["anna", "bob"] {
             cluster.add_user(user, "/", Right::Write).await;
         }
-        let anna = client_of(&cluster, "anna").await;
+        let anna = cluster.client_of("anna").await;
         let site = Site { cluster, data, anna };
         site.wait_for_keys(2).await;
         site
@@ -124,15 +123,6 @@ impl Site {
         })
         .await;
     }
-}
-
-async fn client_of(cluster: &Cluster, name: &str) -> Client {
-    let options = Options {
-        tls: cluster.tls_of(name, Mode::Required),
-        ..Options::default()
-    };
-    let source = Source::servers(&cluster.servers()).unwrap();
-    Client::connect(source, options).await.unwrap()
 }
 
 fn metadata(block: &Block) -> WriteBlockMetadata {
@@ -211,10 +201,7 @@ async fn blocks_of_an_ended_write_are_deleted_at_once(site: &Site) {
     let tls = site.cluster.tls_of("anna", Mode::Required);
     let meta = MetaServerServiceClient::new(connect_with(&tls, &site.cluster.servers()));
     let allocate = async || {
-        let mut request = tonic::Request::new(requests::locations("/plain", 2 * BLOCK as i64));
-        request
-            .metadata_mut()
-            .insert(REQUEST_ID, "plain".parse().unwrap());
+        let request = requests::with_id("plain", requests::locations("/plain", 2 * BLOCK as i64));
         let answer = meta.clone().get_block_locations(request).await.unwrap();
         let blocks = answer
             .into_inner()
@@ -316,7 +303,7 @@ async fn stalled_writes_leave_room_for_others(site: &Site) {
     for n in 0..2 {
         assert_eq!(stall(n, &blocks[12 + n]).await.unwrap(), Code::ResourceExhausted);
     }
-    let bob = Files::new(client_of(&site.cluster, "bob").await, TransferOptions::default());
+    let bob = Files::new(site.cluster.client_of("bob").await, TransferOptions::default());
     let bytes = content(2, BLOCK + 1);
     let of_bob = Content::new(Box::new(std::io::Cursor::new(bytes)), None, "bytes");
     assert_eq!(

@@ -60,12 +60,7 @@ async fn copies_of_meta_servers_stop_and_stay_stopped() {
         }
         let why = names(&copy, 0);
         original.logged(0, &why).await;
-        original
-            .any_client()
-            .await
-            .create("/after", FileType::File)
-            .await
-            .unwrap();
+        original.create("/after", FileType::File).await;
         drop(original);
         refused(&mut copy, 0, "config.yaml", &why).await;
     }
@@ -121,11 +116,7 @@ async fn a_copy_that_starts_first_and_a_directory_left_by_a_move_stop() {
     }
     let why = names(&original, 2);
     refused(&mut original, 2, "config.yaml", &why).await;
-    copy.client(2)
-        .await
-        .create("/after", FileType::File)
-        .await
-        .unwrap();
+    copy.touch(2, "/after").await;
 }
 
 #[tokio::test]

@@ -262,22 +262,13 @@ impl Seen {
     }
 }
 
-async fn directory(cluster: &Cluster, path: &str) {
-    cluster
-        .any_client()
-        .await
-        .create(path, FileType::Directory)
-        .await
-        .unwrap();
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "takes a quarter of a minute"]
 async fn ten_thousand_silent_and_two_thousand_busy_clients_are_served() {
     let _turn = turn();
     allow_open_files((CONNECTIONS + 1000) as u64);
     let mut cluster = Cluster::formed(Setup::default()).await;
-    directory(&cluster, "/crowd").await;
+    cluster.create("/crowd", FileType::Directory).await;
     let leader = cluster.leader().await;
     let addr = cluster.node(leader).grpc_addr.clone();
     let resident = || memory(cluster.process(leader), Memory::Now);
@@ -337,9 +328,9 @@ async fn requests_beyond_the_limit_are_refused_at_once_and_the_others_stay_fast(
         ..Setup::default()
     })
     .await;
-    directory(&cluster, "/alone").await;
-    directory(&cluster, "/among").await;
-    directory(&cluster, "/greedy").await;
+    cluster.create("/alone", FileType::Directory).await;
+    cluster.create("/among", FileType::Directory).await;
+    cluster.create("/greedy", FileType::Directory).await;
     let leader = cluster.leader().await;
     let few = clients(&cluster, leader, FIT).await;
     let begun = Instant::now();
@@ -395,13 +386,11 @@ async fn connections_beyond_the_limit_are_refused_at_once_except_those_of_peers(
         ..Setup::default()
     })
     .await;
-    directory(&cluster, "/d").await;
+    cluster.create("/d", FileType::Directory).await;
     let leader = cluster.leader().await;
     let follower = cluster.others(leader)[0];
     let mut through_follower = connected(cluster.raw(follower)).await;
-    let stat = || GetNodeInfoRequest {
-        path: "/d".to_owned(),
-    };
+    let stat = || requests::stat("/d");
 
     // The test's own connections to the leader count as well.
     let mut open = Vec::new();

@@ -132,12 +132,7 @@ async fn metadata_requests_succeed_while_etcd_stops_and_starts() {
     let Some(mut etcd) = Etcd::absent() else { return };
     let mut cluster = Cluster::formed(setup(&etcd)).await;
     let leader = cluster.leader().await;
-    cluster
-        .any_client()
-        .await
-        .create("/without", FileType::File)
-        .await
-        .unwrap();
+    cluster.create("/without", FileType::File).await;
     let load = Load::start(&cluster, "/load", &cluster.all(), 2).await;
     load.goes_on_through(&cluster.all(), 20).await;
     etcd.run().await;
@@ -155,10 +150,6 @@ async fn metadata_requests_succeed_while_etcd_stops_and_starts() {
     }
     assert_eq!(cluster.leader().await, leader, "the leader must not change");
     let done = load.stop().await;
-    assert!(
-        done.book.failed.is_empty(),
-        "metadata requests failed: {:#?}",
-        done.book.failed
-    );
+    std::assert_matches!(done.book.failed[..], [], "requests have failed");
     done.is_seen_through(&cluster, &cluster.all()).await;
 }

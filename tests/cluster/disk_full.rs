@@ -150,11 +150,7 @@ async fn a_follower_with_a_full_disk_keeps_running_and_catches_up() {
     disks[full].free();
     let done = load.stop().await;
     cluster.level().await;
-    assert!(
-        done.book.failed.is_empty(),
-        "a client saw {:#?}",
-        done.book.failed
-    );
+    std::assert_matches!(done.book.failed[..], [], "requests have failed");
     done.is_seen_through(&cluster, &[full]).await;
     cluster.kill(others[1]);
     create(&cluster, leader, "/with-it").await.unwrap();
@@ -217,12 +213,7 @@ async fn when_all_disks_are_full_writes_are_refused_until_there_is_space_and_rea
     disks.iter().for_each(SmallDisk::free);
     for n in cluster.all() {
         takes_writes(&mut cluster, n, true).await;
-        cluster
-            .client(n)
-            .await
-            .create(&format!("/after-{n}"), FileType::File)
-            .await
-            .unwrap();
+        cluster.touch(n, &format!("/after-{n}")).await;
     }
     cluster.level().await;
     for n in cluster.all() {

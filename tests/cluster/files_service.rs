@@ -10,6 +10,7 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use crate::support::cluster::{Cluster, Setup, shared_turn};
+use crate::support::requests;
 
 fn target(path: &str) -> Option<Target> {
     Some(path.into())
@@ -63,13 +64,8 @@ struct Files(FileSystemClient<Channel>);
 
 impl Files {
     async fn group(&mut self, operations: Vec<Op>, atomic: bool) -> Result<Vec<Done>, (Code, String)> {
-        let operations = operations.into_iter().map(|operation| Operation {
-            operation: Some(operation),
-        });
-        let request = ChangeRequest {
-            operations: operations.collect(),
-            atomic,
-        };
+        let mut request = requests::change(operations);
+        request.atomic = atomic;
         let answer = self.0.change(request).await;
         let answer = answer.map_err(|status| (status.code(), status.message().to_owned()))?;
         let results = answer.into_inner().results.into_iter();
@@ -551,14 +547,7 @@ async fn a_refusal_has_its_reason_on_the_wire_also_when_it_is_repeated() {
     for (operation, reason) in &cases {
         // The second answer is the stored one.
         for _ in 0..2 {
-            let mut request = tonic::Request::new(ChangeRequest {
-                operations: vec![Operation {
-                    operation: Some(operation.clone()),
-                }],
-                atomic: false,
-            });
-            let id = reason.word().parse().unwrap();
-            request.metadata_mut().insert("minfs-request-id", id);
+            let request = requests::with_id(&reason.word(), requests::change([operation.clone()]));
             assert_eq!(trailer(files.0.change(request).await.unwrap_err()), reason.word());
         }
     }

@@ -13,9 +13,7 @@ use crate::support::data_servers::Fleet;
 use crate::support::requests;
 use crate::support::wait::until;
 use minfs::encoding::FORMAT;
-use minfs_proto::dfs::{
-    FileType, GetBlockLocationsResponse, GetNodeInfoRequest, ListDirectoryRequest, StatInfo,
-};
+use minfs_proto::dfs::{FileType, GetBlockLocationsResponse, GetNodeInfoRequest, StatInfo};
 use minfs_proto::v1;
 use minfs_proto::v1::file_system_client::FileSystemClient;
 
@@ -54,12 +52,7 @@ async fn restore(cluster: &Cluster, path: &str) {
         from: Some(path.into()),
         to: None,
     };
-    let request = v1::ChangeRequest {
-        operations: vec![v1::Operation {
-            operation: Some(v1::operation::Operation::Restore(restore)),
-        }],
-        atomic: false,
-    };
+    let request = requests::change([v1::operation::Operation::Restore(restore)]);
     let mut files = FileSystemClient::new(cluster.channel(0));
     files.change(request).await.unwrap();
 }
@@ -81,9 +74,7 @@ async fn tree(cluster: &Cluster) -> String {
     let mut text = String::new();
     let mut open = vec!["/".to_owned()];
     while let Some(directory) = open.pop() {
-        let request = ListDirectoryRequest {
-            path: directory.clone(),
-        };
+        let request = requests::list(&directory);
         let answer = cluster.raw(0).list_directory(request).await.unwrap();
         for StatInfo { path, .. } in answer.into_inner().nodes {
             let request = GetNodeInfoRequest { path: path.clone() };

@@ -1,21 +1,15 @@
 //! Small files, whose content the MetaServers take. They can be read while every DataServer and the leader are dead, and
 //! DataServers get them as soon as they are there.
 
-use minfs_client::files::{Content, Files, TransferOptions};
+use minfs_client::files::{Files, TransferOptions};
 
-use crate::support::blocks::{DataServers, content, impatient, read_block};
+use crate::support::blocks::{DataServers, content, impatient, put_bytes, read_block};
 use crate::support::cluster::{Cluster, EVENTUALLY, shared_turn};
 use crate::support::requests;
 use crate::support::wait::until;
 
 /// From one byte to the largest content that a MetaServer takes.
 const SIZES: [usize; 4] = [1, 700, 4096, minfs_proto::blocks::MAX_INLINE_BYTES];
-
-async fn put(files: &Files, path: &str, bytes: &[u8]) {
-    let source = Box::new(std::io::Cursor::new(bytes.to_vec()));
-    let content = Content::new(source, Some(bytes.len() as u64), path);
-    files.put(content, path, &|_| ()).await.unwrap();
-}
 
 /// Reads a file as the first clients do: from the first DataServer that a MetaServer names.
 async fn read_by_old_client(cluster: &Cluster, path: &str) -> Vec<u8> {
@@ -50,7 +44,7 @@ async fn contents_outlive_the_leader_and_reach_data_servers() {
     let mut written = Vec::new();
     for (n, size) in SIZES.into_iter().enumerate() {
         let (path, bytes) = (format!("/before-{n}"), content(n as u64, size));
-        put(&files, &path, &bytes).await;
+        put_bytes(&files, &path, &bytes).await;
         // At once: it waits until DataServers have the block.
         assert!(read_by_old_client(&cluster, &path).await == bytes, "{path}");
         written.push((path, bytes));
@@ -59,7 +53,7 @@ async fn contents_outlive_the_leader_and_reach_data_servers() {
     (0..3).for_each(|n| data.kill(n));
     for (n, size) in SIZES.into_iter().enumerate() {
         let (path, bytes) = (format!("/without-{n}"), content(100 + n as u64, size));
-        put(&files, &path, &bytes).await;
+        put_bytes(&files, &path, &bytes).await;
         written.push((path, bytes));
     }
     cluster.kill(leader);

@@ -34,9 +34,7 @@ fn asks(cluster: &Cluster, n: usize, name: &str) -> Vec<Answer> {
                 let answer = client.create_node(request).await.map(drop);
                 (format!("the write of {path}"), begun.elapsed(), answer)
             } else {
-                let request = GetNodeInfoRequest {
-                    path: "/load".to_owned(),
-                };
+                let request = requests::stat("/load");
                 let answer = client.get_node_info(request).await.map(drop);
                 ("a read".to_owned(), begun.elapsed(), answer)
             }
@@ -166,12 +164,7 @@ async fn sleeper(mode: &'static str) {
         );
         cluster.pause(leader);
         let (next, _) = cluster.new_leader(&rest, term).await;
-        cluster
-            .client(next)
-            .await
-            .create(&path, FileType::File)
-            .await
-            .unwrap();
+        cluster.touch(next, &path).await;
         let reads = (0..8).map(|_| {
             let (mut client, request) = (at_sleeper.clone(), request.clone());
             tokio::spawn(async move { client.get_node_info(request).await })

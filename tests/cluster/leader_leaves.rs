@@ -27,11 +27,7 @@ async fn a_leader_transfers_its_leadership_before_it_stops() {
         println!(
             "clean stop {round}: no write for {pause:.2?}, the process ended after {stopped:.2?}, term {term} to {new_term}"
         );
-        assert!(
-            done.book.failed.is_empty(),
-            "a client saw {:#?}",
-            done.book.failed
-        );
+        std::assert_matches!(done.book.failed[..], [], "requests have failed");
         assert_eq!(ended.code(), Some(0), "{ended}");
         assert_eq!(new_term, term + 1, "the transfer must need exactly one election");
         done.is_seen_through(&cluster, &rest).await;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use minfs_proto::dfs::{FileType, GetNodeInfoRequest};
+use minfs_proto::dfs::GetNodeInfoRequest;
 
 use crate::support::cluster::{Cluster, Setup, shared_turn};
 
@@ -37,12 +37,7 @@ async fn followers_that_restart_elect_nobody_while_their_leader_has_its_lease() 
     let (mut cluster, leader) = formed().await;
     let (rest, term) = (cluster.others(leader), cluster.answers(leader).await.term);
     let before_the_lease = Instant::now();
-    cluster
-        .client(leader)
-        .await
-        .create("/a", FileType::File)
-        .await
-        .unwrap();
+    cluster.touch(leader, "/a").await;
     cluster.pause(leader);
     rest.iter()
         .for_each(|n| restart_with_short_lease(&mut cluster, *n));

@@ -119,12 +119,7 @@ async fn sighup_changes_nothing_without_a_log_file() {
         data_server.stderr().contains(said)
     })
     .await;
-    cluster
-        .client(0)
-        .await
-        .create("/a", FileType::File)
-        .await
-        .unwrap();
+    cluster.touch(0, "/a").await;
     assert!(data_server.process.try_wait().unwrap().is_none());
 }
 

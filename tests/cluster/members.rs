@@ -191,11 +191,7 @@ async fn with_two_replicas_a_stop_is_refused_only_while_it_would_harm() {
 async fn what_would_harm_is_refused() {
     let _turn = shared_turn();
     let mut cluster = Cluster::formed(Setup::default()).await;
-    let names: Vec<_> = cluster
-        .all()
-        .into_iter()
-        .map(|n| cluster.node(n).name.clone())
-        .collect();
+    let names: Vec<_> = cluster.nodes().map(|node| node.name.clone()).collect();
     succeeds(&cluster, &["safe-to-stop", &names[0]]).await;
     refused(&cluster, &["remove", "meta-1"], 3, "no MetaServer meta-1").await;
     refused(&cluster, &["safe-to-stop", "meta-1"], 3, "no DataServer meta-1").await;
@@ -362,11 +358,7 @@ async fn the_servers_of_a_host_or_zone_are_judged_together() {
     let local = cluster.dir().join("file");
     fs::write(&local, content(1, 300_000)).unwrap();
     put(&cluster.servers(), &local, "/file");
-    let names: Vec<_> = cluster
-        .all()
-        .into_iter()
-        .map(|n| cluster.node(n).name.clone())
-        .collect();
+    let names: Vec<_> = cluster.nodes().map(|node| node.name.clone()).collect();
     until("all replicas are reported", EVENTUALLY, async || {
         let servers = client.upkeep().await.ok()?.data_servers;
         (servers.iter().map(|server| server.blocks).sum::<u64>() == 3).then_some(())

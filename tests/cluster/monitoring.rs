@@ -31,11 +31,7 @@ async fn a_meta_server_is_ready_while_a_majority_is_there() {
     let _turn = shared_turn();
     let mut cluster = Cluster::formed(Setup::default()).await;
     let leader = cluster.leader().await;
-    let all: Vec<_> = cluster
-        .all()
-        .into_iter()
-        .map(|n| cluster.node(n).monitoring())
-        .collect();
+    let all: Vec<_> = cluster.nodes().map(|node| node.monitoring()).collect();
     for addr in &all {
         assert_eq!(readiness(addr, 200).await, "ready\n");
         assert_eq!(get(addr, "/live").await.unwrap().0, 200);

@@ -6,9 +6,7 @@ use std::collections::BTreeSet;
 use minfs_client::files::{Files, TransferOptions};
 use minfs_dataserver::testing::{metadata, peer, read, write};
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
-use minfs_proto::dfs::{
-    FileType, GetNodeInfoRequest, GetReplicationInfoRequest, ListDirectoryRequest, StatInfo,
-};
+use minfs_proto::dfs::{FileType, GetReplicationInfoRequest, StatInfo};
 use minfs_proto::v1;
 use minfs_proto::v1::file_system_client::FileSystemClient;
 use minfs_proto::v1::operation::Operation as Op;
@@ -80,18 +78,14 @@ impl Sdk {
     }
 
     async fn stat(&self, path: &str) -> Result<StatInfo, Status> {
-        let request = GetNodeInfoRequest {
-            path: path.to_owned(),
-        };
+        let request = requests::stat(path);
         let answer = self.0.clone().get_node_info(request).await?;
         Ok(answer.into_inner().stat_info.unwrap())
     }
 
     /// The path, type and size of each child.
     async fn list(&self, path: &str) -> Vec<(String, FileType, i64)> {
-        let request = ListDirectoryRequest {
-            path: path.to_owned(),
-        };
+        let request = requests::list(path);
         let listed = self.0.clone().list_directory(request).await.unwrap();
         let nodes = listed.into_inner().nodes.into_iter();
         nodes
@@ -117,12 +111,7 @@ impl Sdk {
 
 /// Carries out one operation that old clients do not have.
 async fn change(cluster: &Cluster, n: usize, operation: Op) {
-    let request = v1::ChangeRequest {
-        operations: vec![v1::Operation {
-            operation: Some(operation),
-        }],
-        atomic: false,
-    };
+    let request = requests::change([operation]);
     let answer = FileSystemClient::new(cluster.channel(n)).change(request).await;
     assert_eq!(answer.unwrap().into_inner().results.len(), 1);
 }

@@ -154,11 +154,7 @@ async fn repeated_calls_succeed_after_the_leader_is_killed() {
         cluster.bootstrap(n);
     }
     cluster.complete().await;
-    let mut servers: Vec<_> = cluster
-        .all()
-        .into_iter()
-        .map(|n| cluster.node(n).grpc_addr.clone())
-        .collect();
+    let mut servers: Vec<_> = cluster.nodes().map(|node| node.grpc_addr.clone()).collect();
     servers.sort();
     let seen = Arc::new(Seen::default());
     let clients = (0..CLIENTS).map(async |number| {

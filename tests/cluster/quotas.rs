@@ -5,12 +5,12 @@ use std::io::{self, Read};
 use minfs_client::files::{Content, Files, TransferError, TransferOptions};
 use minfs_client::{Operation, Reason};
 use minfs_proto::dfs::FileType;
-use minfs_proto::metadata;
 use minfs_proto::v1::{self, Quota, file_system_client::FileSystemClient};
 
 use crate::large_files::one_node;
 use crate::support::claims::{claim, repeat};
 use crate::support::cluster::{connect, shared_turn};
+use crate::support::requests;
 
 const MIB: u64 = 1 << 20;
 
@@ -61,10 +61,7 @@ async fn a_request_of_much_work_gets_all_its_results_and_so_does_its_repeat() {
     let mut service = FileSystemClient::new(connect(&cluster.node(0).grpc_addr));
     let mut send = async || {
         let (operations, atomic) = ((0..60).map(copy).collect(), false);
-        let mut request = tonic::Request::new(v1::ChangeRequest { operations, atomic });
-        request
-            .metadata_mut()
-            .insert(metadata::REQUEST_ID, "copies".parse().unwrap());
+        let request = requests::with_id("copies", v1::ChangeRequest { operations, atomic });
         service.change(request).await.unwrap().into_inner().results
     };
     let results = send().await;

@@ -3,9 +3,9 @@
 use std::os::unix::fs::FileExt;
 
 use futures::{StreamExt, TryStreamExt};
-use minfs_client::files::{Content, Files, TransferOptions};
+use minfs_client::files::{Files, TransferOptions};
 
-use crate::support::blocks::{DataServers, content};
+use crate::support::blocks::{DataServers, content, put_bytes};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 
 const BLOCK: usize = 4 << 20;
@@ -18,12 +18,7 @@ async fn each_byte_comes_once_whatever_happens_in_the_middle_of_a_block() {
     let mut data = DataServers::started(&cluster, 3).await;
     let files = Files::new(cluster.any_client().await, TransferOptions::default());
     let bytes = content(1, SIZE);
-    let source = Content::new(
-        Box::new(std::io::Cursor::new(bytes.clone())),
-        Some(SIZE as u64),
-        "bytes",
-    );
-    files.put(source, "/file", &|_| ()).await.unwrap();
+    put_bytes(&files, "/file", &bytes).await;
     let opened = files.open("/file").await.unwrap();
 
     // They are more than the blocks that may be in memory.

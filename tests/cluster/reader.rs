@@ -7,17 +7,18 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
-use minfs_client::files::{Content, Files, Opened, TransferOptions};
+use minfs_client::files::{Files, Opened, TransferOptions};
 use minfs_client::{ByteRange, Kind, Operation, Replace, Target};
 use minfs_proto::blocks::CHUNK;
 use minfs_proto::direct_reads::PREFACE;
-use minfs_proto::v1::{Compose, FilePart, Part, part};
+use minfs_proto::v1::Compose;
 use minfs_security::{Mode, Role};
 use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::support::blocks::{DataServers, content};
+use crate::support::blocks::{DataServers, content, put_bytes};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
+use crate::support::requests;
 use crate::support::wait::{eventually, until, until_newest_format};
 
 const BLOCK: usize = 1 << 20;
@@ -132,9 +133,7 @@ impl Site {
     }
 
     async fn put(&self, path: &str, bytes: &[u8]) {
-        let source = Box::new(std::io::Cursor::new(bytes.to_vec()));
-        let content = Content::new(source, Some(bytes.len() as u64), "bytes");
-        self.files.put(content, path, &|_| ()).await.unwrap();
+        put_bytes(&self.files, path, bytes).await;
     }
 
     fn bytes(&self, path: &str) -> &[u8] {
@@ -183,12 +182,7 @@ impl Site {
     /// Joins all files, so that blocks begin anywhere.
     async fn add_uneven_file(&mut self) {
         let paths = ["/inline", "/large", "/packed", "/chunk", "/large"];
-        let part = |path: &str| Part {
-            part: Some(part::Part::File(FilePart {
-                file: Some(path.into()),
-                ..FilePart::default()
-            })),
-        };
+        let part = requests::whole_file;
         let compose = Compose {
             target: Some("/uneven".into()),
             parts: paths.map(part).into(),

@@ -3,11 +3,11 @@
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
 use minfs_proto::dfs::{CreateNodeRequest, DeleteNodeRequest, FileType, GetNodeInfoRequest};
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Status};
 
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::data_servers::Fleet;
-use crate::support::requests::{self, block_ids};
+use crate::support::requests::{self, block_ids, with_id};
 use crate::support::wait::until;
 
 type Meta = MetaServerServiceClient<Channel>;
@@ -50,31 +50,23 @@ async fn without_a_request_id_only_the_original_client_gets_the_saved_success() 
     assert_eq!(code(second.delete_node(delete("/gone")).await), Code::NotFound);
 }
 
-fn named<T>(id: &str, message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    request
-        .metadata_mut()
-        .insert("minfs-request-id", id.parse().unwrap());
-    request
-}
-
 /// The answers to the four changes of one file, from create to delete. Each change has its own request id.
 async fn life(meta: &mut Meta, ids: &str, inode: Option<u64>) -> (Code, u64, Vec<u64>, Code, Code) {
     let path = "/named".to_owned();
     let created = meta
-        .create_node(named(&format!("{ids}-create"), create(&path)))
+        .create_node(with_id(&format!("{ids}-create"), create(&path)))
         .await;
     let allocate = requests::locations(&path, 3 * (4 << 20));
     let allocated = meta
-        .get_block_locations(named(&format!("{ids}-allocate"), allocate))
+        .get_block_locations(with_id(&format!("{ids}-allocate"), allocate))
         .await;
     let allocated = allocated.unwrap().into_inner();
     let finalize = requests::finalize(&path, inode.unwrap_or(allocated.inode), 100, "md5");
     let finalized = meta
-        .finalize_write(named(&format!("{ids}-finalize"), finalize))
+        .finalize_write(with_id(&format!("{ids}-finalize"), finalize))
         .await;
     let deleted = meta
-        .delete_node(named(&format!("{ids}-delete"), delete(&path)))
+        .delete_node(with_id(&format!("{ids}-delete"), delete(&path)))
         .await;
     let blocks = block_ids(&allocated);
     (
@@ -100,7 +92,7 @@ async fn a_repeat_with_an_id_gets_the_first_answer_across_failovers_and_snapshot
     let refused = delete("/never");
     let answer = cluster
         .raw(leader)
-        .delete_node(named("refused", refused.clone()))
+        .delete_node(with_id("refused", refused.clone()))
         .await;
     assert_eq!(code(answer), Code::NotFound);
     cluster.raw(leader).create_node(create("/never")).await.unwrap();
@@ -146,7 +138,7 @@ async fn a_repeat_with_an_id_gets_the_first_answer_across_failovers_and_snapshot
     );
     let answers = life(&mut cluster.raw(leader), "one", Some(first.1)).await;
     assert_eq!(answers, first);
-    let answer = cluster.raw(leader).delete_node(named("refused", refused)).await;
+    let answer = cluster.raw(leader).delete_node(with_id("refused", refused)).await;
     assert_eq!(
         code(answer),
         Code::NotFound,
@@ -156,12 +148,12 @@ async fn a_repeat_with_an_id_gets_the_first_answer_across_failovers_and_snapshot
     // Reuse the id of an earlier create, first for a delete and then for a different create. The server refuses both
     // requests and changes nothing.
     let mut meta = cluster.raw(leader);
-    let answer = meta.delete_node(named("one-create", delete("/never"))).await;
+    let answer = meta.delete_node(with_id("one-create", delete("/never"))).await;
     assert_eq!(code(answer), Code::InvalidArgument);
-    let answer = meta.create_node(named("one-create", create("/another"))).await;
+    let answer = meta.create_node(with_id("one-create", create("/another"))).await;
     assert_eq!(code(answer), Code::InvalidArgument);
     assert!(!exists(&mut meta, "/another").await);
-    let long = named(&"x".repeat(65), delete("/never"));
+    let long = with_id(&"x".repeat(65), delete("/never"));
     let answer = cluster.raw(leader).delete_node(long).await;
     assert_eq!(code(answer), Code::InvalidArgument);
     assert!(exists(&mut cluster.raw(leader), "/never").await);

@@ -5,11 +5,12 @@ use minfs_client::{Client, Error, Operation, Options, Source, Token, TokenLimit}
 use minfs_proto::admin::Right;
 use minfs_proto::admin::user_change::Change;
 use minfs_proto::dfs::FileType;
-use minfs_proto::v1::{Compose, FilePart, Part, Target, part};
+use minfs_proto::v1::{Compose, Target};
 use minfs_security::{Mode, Role};
 
 use crate::support::blocks::{DataServers, content, impatient};
 use crate::support::cluster::{Cluster, EVENTUALLY, shared_turn};
+use crate::support::requests::whole_file;
 use crate::support::wait::eventually;
 
 /// A client of one node, with the certificate of a user, and perhaps a token.
@@ -74,15 +75,9 @@ async fn rights_hold_on_every_node_at_once() {
     for (bytes, path) in parts.iter().zip(["/a/one", "/a/two"]) {
         put(&files, path, bytes).await;
     }
-    let whole = |path: &str| Part {
-        part: Some(part::Part::File(FilePart {
-            file: Some(Target::from(path)),
-            ..FilePart::default()
-        })),
-    };
     let joined = Operation::Compose(Compose {
         target: Some(Target::from("/a/joined")),
-        parts: vec![whole("/a/one"), whole("/a/two")],
+        parts: vec![whole_file("/a/one"), whole_file("/a/two")],
         ..Compose::default()
     });
     anna.change(joined).await.unwrap();

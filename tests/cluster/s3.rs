@@ -31,15 +31,19 @@ pub fn python(gateway: &Gateway, program: &str) -> Option<Command> {
     Some(command)
 }
 
+/// Runs a Python program whose only argument is the gateway's endpoint.
+fn run_python(gateway: &Gateway, program: &str) {
+    if let Some(mut command) = python(gateway, program) {
+        run_ok(command.arg(&gateway.endpoint));
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn boto3_finds_what_it_expects() {
     let _turn = shared_turn();
     let (cluster, _data_servers) = cluster_of(1).await;
     let gateway = Gateway::start(&cluster.servers(), &[]);
-    let Some(mut command) = python(&gateway, "tests/s3/behaviour.py") else {
-        return;
-    };
-    run_ok(command.arg(&gateway.endpoint));
+    run_python(&gateway, "tests/s3/behaviour.py");
     gateway.stop();
 }
 
@@ -79,9 +83,7 @@ async fn each_operation_of_botocore_is_implemented_or_changes_nothing() {
     let _turn = shared_turn();
     let (cluster, _data_servers) = cluster_of(1).await;
     let gateway = Gateway::start(&cluster.servers(), &[]);
-    if let Some(mut command) = python(&gateway, "tests/s3/model.py") {
-        run_ok(command.arg(&gateway.endpoint));
-    }
+    run_python(&gateway, "tests/s3/model.py");
 }
 
 /// The settings of a bucket as the release 0.3.0 stored them. It took the first two lifecycle rules for all objects.
@@ -139,9 +141,7 @@ async fn requests_are_understood_as_http_and_aws_say_or_refused() {
     until("the right rule is applied", EVENTUALLY, has_expired).await;
     let left = client.list("/stored").await.unwrap();
     assert_eq!(left.iter().map(|node| &node.name).collect::<Vec<_>>(), ["kept"]);
-    if let Some(mut command) = python(&gateway, "tests/s3/protocol.py") {
-        run_ok(command.arg(&gateway.endpoint));
-    }
+    run_python(&gateway, "tests/s3/protocol.py");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -233,7 +233,5 @@ async fn clients_that_stop_in_the_middle_do_not_keep_others_out() {
     let _turn = shared_turn();
     let (cluster, _data_servers) = cluster_of(1).await;
     let gateway = Gateway::start(&cluster.servers(), &[]);
-    if let Some(mut command) = python(&gateway, "tests/s3/slow.py") {
-        run_ok(command.arg(&gateway.endpoint));
-    }
+    run_python(&gateway, "tests/s3/slow.py");
 }

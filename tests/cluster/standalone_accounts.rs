@@ -227,10 +227,7 @@ fn other_accounts_need_a_token_until_the_ports_are_opened() {
     ] {
         refused(&machine.nobody(server, "", command), "MINFS_TOKEN");
     }
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = tokio::runtime::LocalRuntime::new().unwrap();
     runtime.block_on(every_port_refuses_nobody(server, secret.len() as u64));
     runtime.block_on(a_ticket_opens_no_connection(server));
 

@@ -11,19 +11,10 @@ use crate::support::cluster::{Cluster, Setup, shared_turn};
 use crate::support::load::list;
 use crate::support::requests;
 
-async fn touch(cluster: &Cluster, n: usize, path: &str) {
-    cluster
-        .client(n)
-        .await
-        .create(path, FileType::File)
-        .await
-        .unwrap();
-}
-
 /// Asserts that every node takes a write and that every node then shows all files.
 async fn works(cluster: &Cluster, prefix: &str) {
     for n in cluster.running() {
-        touch(cluster, n, &format!("/{prefix}-{n}")).await;
+        cluster.touch(n, &format!("/{prefix}-{n}")).await;
     }
     for n in cluster.running() {
         let seen = list(cluster, n, "/").await;
@@ -145,7 +136,7 @@ async fn a_node_of_another_cluster_is_not_accepted() {
     cluster
         .until_status(2, "leads itself", |status| status.role() == Role::Leader)
         .await;
-    touch(&cluster, 2, "/mine").await;
+    cluster.touch(2, "/mine").await;
     let other = cluster.answers(2).await.cluster_id;
     cluster.terminate(2).await;
     cluster.write_config("two.yaml", &[0, 1]);
@@ -179,11 +170,11 @@ async fn a_node_of_another_cluster_is_not_accepted() {
         .until_status(2, "leads itself", |status| status.role() == Role::Leader)
         .await;
     cluster.leader_of(&[0, 1]).await;
-    touch(&cluster, 0, "/theirs").await;
+    cluster.touch(0, "/theirs").await;
     // Nothing may change in this time. It is long enough for several membership checks by each leader.
     tokio::time::sleep(Duration::from_secs(2)).await;
-    touch(&cluster, 1, "/theirs-too").await;
-    touch(&cluster, 2, "/mine-too").await;
+    cluster.touch(1, "/theirs-too").await;
+    cluster.touch(2, "/mine-too").await;
     assert_eq!(list(&cluster, 0, "/").await, ["/theirs", "/theirs-too"]);
     assert_eq!(list(&cluster, 1, "/").await, ["/theirs", "/theirs-too"]);
     assert_eq!(list(&cluster, 2, "/").await, ["/mine", "/mine-too"]);

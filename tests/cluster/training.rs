@@ -4,15 +4,14 @@
 //! cleanly, because a killed program records nothing. `MINFS_TRAINING_FILES` is the number of files of each step.
 
 use std::fs;
-use std::io::Cursor;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use minfs_client::files::{Content, Files, TransferOptions};
+use minfs_client::files::{Files, TransferOptions};
 use minfs_client::{Client, Kind, Replace};
-use minfs_proto::dfs::{FileType, GetNodeInfoRequest, ListDirectoryRequest};
+use minfs_proto::dfs::{FileType, GetNodeInfoRequest};
 use object_store::{ObjectStore, ObjectStoreExt};
 
-use crate::support::blocks::{DataServers, content};
+use crate::support::blocks::{DataServers, content, put_bytes};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::minfs::done;
 use crate::support::requests;
@@ -50,10 +49,7 @@ async fn through_the_library(client: &Client) {
     client.create("/library", Kind::Directory).await.unwrap();
     let path = |n| format!("/library/{n}");
     for_each_file(async |n| {
-        let bytes = bytes(n);
-        let size = Some(bytes.len() as u64);
-        let content = Content::new(Box::new(Cursor::new(bytes)), size, path(n));
-        files.put(content, &path(n), &|_| ()).await.unwrap();
+        put_bytes(&files, &path(n), &bytes(n)).await;
     })
     .await;
     for_each_file(async |n| {
@@ -100,11 +96,7 @@ async fn as_an_old_client(cluster: &Cluster) {
     })
     .await;
     for n in 0..20 {
-        let listed = node(n)
-            .list_directory(ListDirectoryRequest {
-                path: "/old".to_owned(),
-            })
-            .await;
+        let listed = node(n).list_directory(requests::list("/old")).await;
         assert_eq!(listed.unwrap().into_inner().nodes.len(), count());
     }
     for_each_file(async |n| {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use minfs_proto::admin::Role;
-use minfs_proto::dfs::{FileType, GetNodeInfoRequest};
+use minfs_proto::dfs::FileType;
 use tonic::Code;
 
 use crate::support::cluster::{Cluster, Setup, members, shared_turn};
@@ -49,11 +49,7 @@ async fn a_wiped_node_becomes_a_voter_again() {
         load.goes_on_through(&cluster.all(), 20).await;
 
         // The new incarnation's vote counts: when another node is down, a write needs it.
-        let other = cluster
-            .all()
-            .into_iter()
-            .find(|n| *n != leader && *n != wiped)
-            .unwrap();
+        let other = cluster.others(leader).into_iter().find(|n| *n != wiped).unwrap();
         cluster.kill(other);
         load.goes_on_through(&[wiped], 5).await;
         cluster.start(other);
@@ -119,9 +115,7 @@ async fn a_wiped_voter_does_not_elect_a_stale_leader() {
     }
     let (mut at_b, mut at_c) = (cluster.raw(b), cluster.raw(c));
     let create = requests::create("/lost", FileType::File);
-    let stat = GetNodeInfoRequest {
-        path: "/acknowledged-00".to_owned(),
-    };
+    let stat = requests::stat("/acknowledged-00");
     let (written, read) = tokio::join!(at_b.create_node(create), at_c.get_node_info(stat));
     for refused in [written.unwrap_err(), read.unwrap_err()] {
         std::assert_matches!(
@@ -144,12 +138,7 @@ async fn a_wiped_voter_does_not_elect_a_stale_leader() {
         cluster.kill(n);
         let rest = cluster.others(n);
         cluster.leader_of(&rest).await;
-        cluster
-            .client(rest[0])
-            .await
-            .create(&format!("/without-{n}"), FileType::File)
-            .await
-            .unwrap();
+        cluster.touch(rest[0], &format!("/without-{n}")).await;
         cluster.start(n);
         cluster.level().await;
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
-use minfs_proto::dfs::{GetNodeInfoRequest, ListDirectoryRequest, StatInfo};
+use minfs_proto::dfs::{GetNodeInfoRequest, StatInfo};
 use tonic::transport::Channel;
 
 use crate::clients::{Ground, attributes, name};
@@ -102,9 +102,7 @@ async fn look_closely(node: &mut Node, n: usize, base: &Arc<str>, path: &str, hi
 }
 
 async fn list(node: &mut Node, path: &str) -> Vec<StatInfo> {
-    let request = ListDirectoryRequest {
-        path: path.to_owned(),
-    };
+    let request = requests::list(path);
     node.list_directory(request).await.unwrap().into_inner().nodes
 }
 

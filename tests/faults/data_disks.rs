@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::Cursor;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -14,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use minfs_client::Client;
-use minfs_client::files::{Content, Files, TransferOptions};
+use minfs_client::files::{Files, TransferOptions};
 use minfs_dataserver::testing::{declared, peer, write};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
@@ -30,6 +29,7 @@ use super::support::http::get;
 use super::support::link::{Link, Way};
 use super::support::minfs::done;
 use super::support::wait::until;
+use crate::support::blocks::source;
 
 const SERVERS: usize = 4;
 
@@ -123,8 +123,7 @@ impl Ledger {
 
     async fn put(&self, size: usize) -> Result<u64, String> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let source = Box::new(Cursor::new(content(number, size)));
-        let content = Content::new(source, Some(size as u64), "memory");
+        let content = source(&content(number, size));
         if let Err(error) = self
             .transfers()
             .put(content, &format!("/{number}"), &|_| ())

@@ -35,11 +35,10 @@ mod support;
 use std::fs::File;
 use std::io::BufWriter;
 use std::path::Path;
-use std::str::FromStr;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use minfs_proto::dfs::{FileType, GetNodeInfoRequest};
+use minfs_proto::dfs::FileType;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
@@ -51,17 +50,8 @@ use support::cluster::{Cluster, Setup, turn};
 use support::data_servers::Fleet;
 use support::network::Network;
 use support::requests;
+use support::setting;
 use support::small_disk::SmallDisk;
-
-/// Reads a number from the environment.
-fn setting<T: FromStr>(name: &str, otherwise: T) -> T {
-    match std::env::var(name) {
-        Ok(text) => text
-            .parse()
-            .unwrap_or_else(|_| panic!("{name}: not a number: {text:?}")),
-        Err(_) => otherwise,
-    }
-}
 
 /// The settings of a run.
 struct Run {
@@ -301,9 +291,7 @@ async fn the_test_controls_the_clock_and_the_flushes_of_a_node() {
         let request = requests::create(path, FileType::File);
         node.create_node(request).await.unwrap();
         let took = begun.elapsed();
-        let request = GetNodeInfoRequest {
-            path: path.to_owned(),
-        };
+        let request = requests::stat(path);
         let info = node.get_node_info(request).await.unwrap().into_inner().stat_info;
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
         (took, info.unwrap().mtime - now.as_millis() as i64)

@@ -504,10 +504,9 @@ impl Nemesis<'_> {
             (Fault::PauseLeader | Fault::PauseFollower, Some(n)) => self.cluster.resume(n),
             (Fault::ClockSkew, Some(n)) => self.preload.shift_clock(n, 0),
             (Fault::SlowFailover, Some(n)) => {
-                self.cluster
-                    .all()
-                    .into_iter()
-                    .for_each(|slow| self.preload.flushes_as_usual(slow));
+                for slow in self.cluster.all() {
+                    self.preload.flushes_as_usual(slow);
+                }
                 self.cluster.start_again(n);
             }
             (Fault::SlowFlushLeader | Fault::SlowFlushFollower, Some(n)) => {

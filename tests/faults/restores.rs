@@ -6,18 +6,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::Cursor;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use minfs_client::Client;
-use minfs_client::files::{Content, Files, TransferOptions};
+use minfs_client::files::{Files, TransferOptions};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
-use crate::support::blocks::{DataServers, content};
+use crate::support::blocks::{DataServers, content, put_bytes};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, turn};
 use crate::support::minfs::{done, ended, minfs};
 use crate::support::process::program;
@@ -189,9 +188,8 @@ impl World {
         let files = Files::new(client.clone(), TransferOptions::default());
         for _ in 0..3 {
             let (n, size) = (self.written.len(), self.random.random_range(70_000..200_000));
-            let (path, bytes) = (format!("/{n}"), Cursor::new(content(n as u64, size)));
-            let new = Content::new(Box::new(bytes), Some(size as u64), "content");
-            files.put(new, path.as_str(), &|_| ()).await.unwrap();
+            let path = format!("/{n}");
+            put_bytes(&files, &path, &content(n as u64, size)).await;
             let located = client.locate(path.as_str()).await.unwrap();
             let (inode, blocks) = (
                 located.node.unwrap().inode,

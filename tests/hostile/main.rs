@@ -37,6 +37,7 @@ use peers::Target;
 use support::cluster::{Cluster, Setup, turn};
 use support::data_servers::Fleet;
 use support::memory::{Memory, memory};
+use support::setting;
 
 /// The memory limit of a node.
 const MOST_MEMORY: u64 = 1 << 30;
@@ -56,10 +57,6 @@ const RID_WITHIN: Duration = Duration::from_secs(60);
 /// The limit for the growth of a node's log, in bytes. Clients must not be able to fill the disk with log lines.
 const MOST_LOG: usize = 256 << 10;
 
-fn setting(name: &str, otherwise: u64) -> u64 {
-    std::env::var(name).map_or(otherwise, |text| text.parse().unwrap())
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_requests_change_nothing_and_other_clients_are_served() {
     let _turn = turn();
@@ -74,11 +71,7 @@ async fn invalid_requests_change_nothing_and_other_clients_are_served() {
     let logs: Vec<_> = cluster.all().into_iter().map(|n| cluster.log(n).len()).collect();
     print_memory("before", &processes);
 
-    let addrs: Vec<_> = cluster
-        .all()
-        .into_iter()
-        .map(|n| cluster.node(n).grpc_addr.clone())
-        .collect();
+    let addrs: Vec<_> = cluster.nodes().map(|node| node.grpc_addr.clone()).collect();
     let burdens = Burdens::put_on(&addrs, "/big");
     let ordinary = Ordinary::start(&cluster).await;
     let begun = Instant::now();

@@ -4,10 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
-use minfs_proto::dfs::{
-    CreateNodeRequest, FileType, GetBlockLocationsRequest, GetBlockLocationsResponse, GetNodeInfoRequest,
-    ListDirectoryRequest, StatInfo,
-};
+use minfs_proto::dfs::{FileType, GetBlockLocationsResponse, GetNodeInfoRequest, StatInfo};
 use tonic::Code;
 use tonic::transport::Channel;
 
@@ -44,19 +41,13 @@ async fn an_old_client_works_through_a_follower() {
     let mut meta = cluster.raw(rest[0]);
 
     // The client makes a directory and a file of eight and a half blocks.
-    let directory = CreateNodeRequest {
-        path: "/photos".to_owned(),
-        r#type: FileType::Directory as i32,
-    };
+    let directory = requests::create("/photos", FileType::Directory);
     assert!(meta.create_node(directory).await.unwrap().into_inner().success);
     let path = "/photos/cat.raw".to_owned();
-    let file = CreateNodeRequest {
-        path: path.clone(),
-        r#type: FileType::File as i32,
-    };
+    let file = requests::create(&path, FileType::File);
     assert!(meta.create_node(file).await.unwrap().into_inner().success);
     let size = 8 * BLOCK + BLOCK / 2;
-    let allocate = locations(path.clone(), size);
+    let allocate = requests::locations(&path, size);
     let blocks = meta.get_block_locations(allocate).await.unwrap().into_inner();
     assert_eq!(blocks.block_locations.len(), 9);
     assert!(blocks.inode > 0);
@@ -66,11 +57,8 @@ async fn an_old_client_works_through_a_follower() {
     assert!(meta.finalize_write(finalize).await.unwrap().into_inner().success);
 
     // The client reads the metadata that it has written.
-    let stat = |path: &str| GetNodeInfoRequest {
-        path: path.to_owned(),
-    };
     let info_of = async |meta: &mut MetaServerServiceClient<Channel>, path: &str| {
-        let answer = meta.get_node_info(stat(path)).await.unwrap();
+        let answer = meta.get_node_info(requests::stat(path)).await.unwrap();
         answer.into_inner().stat_info.unwrap()
     };
     let info = info_of(&mut meta, &path).await;
@@ -95,15 +83,13 @@ async fn an_old_client_works_through_a_follower() {
         })
         .collect();
     assert_eq!(replicas, expected);
-    let read = locations(path.clone(), 0);
+    let read = requests::locations(&path, 0);
     let again = meta.get_block_locations(read).await.unwrap().into_inner();
     assert_eq!(
         (again.inode, block_ids(&again)),
         (blocks.inode, block_ids(&blocks))
     );
-    let list = ListDirectoryRequest {
-        path: "/photos".to_owned(),
-    };
+    let list = requests::list("/photos");
     let listed = meta.list_directory(list).await.unwrap().into_inner().nodes;
     let [entry] = listed
         .try_into()
@@ -123,7 +109,7 @@ async fn an_old_client_works_through_a_follower() {
     let (leader, _) = cluster.new_leader(&rest, term).await;
     let mut meta = cluster.raw(leader);
     let second = "/photos/dog.raw".to_owned();
-    let allocate = locations(second.clone(), 4 * BLOCK);
+    let allocate = requests::locations(&second, 4 * BLOCK);
     let blocks = meta.get_block_locations(allocate).await.unwrap().into_inner();
     assert_eq!(blocks.block_locations.len(), 4);
     spread(&blocks);
@@ -139,7 +125,10 @@ async fn an_old_client_works_through_a_follower() {
         let delete = requests::delete(&path, false);
         assert!(meta.delete_node(delete).await.unwrap().into_inner().success);
         assert_eq!(
-            meta.get_node_info(stat(&path)).await.unwrap_err().code(),
+            meta.get_node_info(requests::stat(&path))
+                .await
+                .unwrap_err()
+                .code(),
             Code::NotFound
         );
     }
@@ -157,7 +146,7 @@ async fn a_read_request_with_an_outdated_size_changes_nothing() {
     let meta = cluster.raw(cluster.others(leader)[0]);
     let path = || "/report".to_owned();
     let blocks = async |size| {
-        let request = locations(path(), size);
+        let request = requests::locations(&path(), size);
         let answer = meta
             .clone()
             .get_block_locations(request)
@@ -175,10 +164,7 @@ async fn a_read_request_with_an_outdated_size_changes_nothing() {
     // To overwrite a file, a client deletes it and writes a new one. The reader also sends its request between these
     // steps.
     for size in [old, new] {
-        let create = CreateNodeRequest {
-            path: path(),
-            r#type: FileType::File as i32,
-        };
+        let create = requests::create(&path(), FileType::File);
         meta.clone().create_node(create).await.unwrap();
         if size == new {
             blocks(old).await;
@@ -204,12 +190,4 @@ async fn a_read_request_with_an_outdated_size_changes_nothing() {
     assert_eq!(stat().await, before);
     assert_eq!((blocks(0).await, blocks(new).await), (content.clone(), content));
     fleet.stop().await;
-}
-
-fn locations(path: String, size: i64) -> GetBlockLocationsRequest {
-    GetBlockLocationsRequest {
-        path,
-        size,
-        ..Default::default()
-    }
 }

@@ -7,6 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use minfs_client::Client;
+use minfs_client::files::{Content, Files};
 use minfs_dataserver::testing::stored_blocks;
 use minfs_proto::admin::{CheckFilesRequest, FileCounts};
 use minfs_proto::dfs::data_server_service_client::DataServerServiceClient;
@@ -353,6 +354,16 @@ pub fn content(seed: u64, size: usize) -> Vec<u8> {
     }
     bytes.truncate(size);
     bytes
+}
+
+/// Returns `bytes` as the content of an upload.
+pub fn source(bytes: &[u8]) -> Content {
+    let reader = Box::new(std::io::Cursor::new(bytes.to_vec()));
+    Content::new(reader, Some(bytes.len() as u64), "bytes")
+}
+
+pub async fn put_bytes(files: &Files, path: &str, bytes: &[u8]) {
+    files.put(source(bytes), path, &|_| ()).await.unwrap();
 }
 
 pub fn delete_request(block_id: u64) -> DeleteBlockRequest {

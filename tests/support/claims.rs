@@ -1,7 +1,7 @@
 //! Creates large files that exist only in the metadata, and therefore take no disk space on DataServers.
 
 use minfs_client::{Client, Operation};
-use minfs_proto::v1::{Compose, FilePart, Finalize, Part, part};
+use minfs_proto::v1::{Compose, Finalize};
 
 /// Creates a file of `size` bytes by allocating its blocks and finalizing the write, without sending any data.
 pub async fn claim(client: &Client, path: &str, size: u64) {
@@ -18,12 +18,8 @@ pub async fn claim(client: &Client, path: &str, size: u64) {
 
 /// Creates the file `to`, whose content is the content of `from` repeated `times` times.
 pub async fn repeat(client: &Client, from: &str, times: usize, to: &str) {
-    let part = Some(part::Part::File(FilePart {
-        file: Some(from.into()),
-        ..FilePart::default()
-    }));
     let compose = Compose {
-        parts: vec![Part { part }; times],
+        parts: vec![super::requests::whole_file(from); times],
         ..Compose::default()
     };
     client.compose(to, compose).await.unwrap();

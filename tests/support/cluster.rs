@@ -21,6 +21,7 @@ use minfs_proto::admin::admin_service_client::AdminServiceClient;
 use minfs_proto::admin::user_change::Change;
 use minfs_proto::admin::{GetNodeStatusRequest, GetNodeStatusResponse, Grant, NewUser, Right, Role};
 use minfs_proto::channel::endpoint;
+use minfs_proto::dfs::FileType;
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
 use minfs_security::old_clients::port_for_old_clients;
 use minfs_security::{Authority, Identity, Mode, Role as Who, Settings, Tls};
@@ -437,6 +438,11 @@ impl Cluster {
             .collect()
     }
 
+    /// Returns all nodes, in the order of their indexes.
+    pub fn nodes(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.iter()
+    }
+
     /// Returns the node with index `n`.
     pub fn node(&self, n: usize) -> &Node {
         &self.nodes[n]
@@ -640,13 +646,32 @@ impl Cluster {
 
     /// A client that knows every node and follows the leader.
     pub async fn any_client(&self) -> Client {
+        self.client_with(self.tls.clone()).await
+    }
+
+    /// The same, with the certificate of `user`.
+    pub async fn client_of(&self, user: &str) -> Client {
+        self.client_with(self.tls_of(user, Mode::Required)).await
+    }
+
+    async fn client_with(&self, tls: Tls) -> Client {
         let source = Source::servers(&self.servers()).unwrap();
         let options = Options {
             timeout: EVENTUALLY,
-            tls: self.tls.clone(),
+            tls,
             ..Options::default()
         };
         Client::connect(source, options).await.unwrap()
+    }
+
+    /// Creates an empty file through node `n`.
+    pub async fn touch(&self, n: usize, path: &str) {
+        self.client(n).await.create(path, FileType::File).await.unwrap();
+    }
+
+    /// Creates an empty file or a directory through any node.
+    pub async fn create(&self, path: &str, kind: FileType) {
+        self.any_client().await.create(path, kind).await.unwrap();
     }
 
     /// Returns a new connection to the client port of node `n`.

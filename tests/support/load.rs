@@ -10,12 +10,13 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
-use minfs_proto::dfs::{CreateNodeRequest, FileType, GetNodeInfoRequest};
+use minfs_proto::dfs::{FileType, GetNodeInfoRequest};
 use tokio::task::{JoinHandle, JoinSet};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::cluster::{Cluster, EVENTUALLY};
+use super::requests;
 use super::wait::{eventually, until};
 
 /// A request that was answered with OK.
@@ -70,12 +71,7 @@ impl Load {
     /// Creates `directory`, and starts `clients` clients for each of `nodes`. Each client checks its files through the
     /// next node in `nodes`.
     pub async fn start(cluster: &Cluster, directory: &str, nodes: &[usize], clients: usize) -> Load {
-        cluster
-            .any_client()
-            .await
-            .create(directory, FileType::Directory)
-            .await
-            .unwrap();
+        cluster.create(directory, FileType::Directory).await;
         let shared = Arc::<Shared>::default();
         let clients = nodes
             .iter()
@@ -233,10 +229,7 @@ async fn create_files(mut writer: At, reader: At, prefix: String, shared: Arc<Sh
     while !shared.stop.load(Ordering::Relaxed) {
         number += 1;
         let path = format!("{prefix}-{number:06}");
-        let request = CreateNodeRequest {
-            path: path.clone(),
-            r#type: FileType::File as i32,
-        };
+        let request = requests::create(&path, FileType::File);
         let asked = Instant::now();
         if let Err(status) = writer.1.create_node(request).await {
             shared.fails(writer.0, &path, asked, status).await;

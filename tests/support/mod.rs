@@ -36,3 +36,12 @@ pub mod standalone;
 mod turns;
 pub mod wait;
 pub mod writers;
+
+/// Returns the value of an environment variable that sizes a test, or `otherwise` if it is not set.
+pub fn setting<T: std::str::FromStr>(name: &str, otherwise: T) -> T {
+    let parse = |text: String| {
+        text.parse()
+            .unwrap_or_else(|_| panic!("{name}: not a number: {text:?}"))
+    };
+    std::env::var(name).map_or(otherwise, parse)
+}

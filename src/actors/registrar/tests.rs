@@ -84,6 +84,10 @@ fn leadership(term: u64, role: Role) -> LeadershipChanged {
     }
 }
 
+fn gone(id: &str) -> DataServerKeyGone {
+    DataServerKeyGone { id: id.into() }
+}
+
 fn key(id: &str, value: &str) -> DataServerKey {
     DataServerKey {
         id: id.into(),
@@ -168,14 +172,8 @@ async fn data_servers_are_announced_in_order_through_a_small_mailbox() {
         .send(DataServerKeyPut(key("ds-01", "h:100")))
         .await
         .unwrap();
-    registrar
-        .send(DataServerKeyGone { id: "ds-01".into() })
-        .await
-        .unwrap();
-    registrar
-        .send(DataServerKeyGone { id: "ds-01".into() })
-        .await
-        .unwrap();
+    registrar.send(gone("ds-01")).await.unwrap();
+    registrar.send(gone("ds-01")).await.unwrap();
     assert_eq!(probe.take(), [announced("ds-01", "h:100"), withdrawn("ds-01")]);
 }
 
@@ -189,10 +187,7 @@ async fn the_registrar_works_when_the_data_server_registry_has_stopped() {
         .send(DataServersListed(vec![key("ds-1", "h:1")]))
         .await
         .unwrap();
-    registrar
-        .send(DataServerKeyGone { id: "ds-1".into() })
-        .await
-        .unwrap();
+    registrar.send(gone("ds-1")).await.unwrap();
     registrar.send(leadership(7, Role::Leader)).await.unwrap();
 }
 

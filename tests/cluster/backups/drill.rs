@@ -5,20 +5,19 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::Cursor;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use minfs_client::files::{Content, Files, TransferOptions};
+use minfs_client::files::{Files, TransferOptions};
 use minfs_client::{Client, Replace};
 use tempfile::TempDir;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Operator, Tree, bundles, files_in, text};
 use crate::standalone::Standalone;
-use crate::support::blocks::{DataServers, content, impatient};
+use crate::support::blocks::{DataServers, content, impatient, put_bytes};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup};
 use crate::support::process::program;
 use crate::support::wait::{eventually, until};
@@ -57,8 +56,7 @@ async fn write(client: Client, dir: String, history: History, stop: Arc<AtomicBo
                 let bytes = content(rand::random(), size);
                 tree.insert(name, xxh3_64(&bytes));
                 announce(&tree);
-                let new = Content::new(Box::new(Cursor::new(bytes)), Some(size as u64), "content");
-                files.put(new, path.as_str(), &|_| ()).await.unwrap();
+                put_bytes(&files, &path, &bytes).await;
             }
         }
         // Leaves CPU time to the backups.

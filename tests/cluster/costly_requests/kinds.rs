@@ -47,7 +47,7 @@ pub const KINDS: &[Kind] = kinds! { door:
     "LocateEach, 1,000 paths with 40 links" => door.files().locate_each(door.request(each("/anna/link39"))),
     "LocateEach, 1,000 times 64 KiB" => door.files().locate_each(door.request(each("/anna/fat/0"))),
     "Locate, 10,000 pieces" => door.files().locate(door.request(locate("/anna/pieces"))),
-    "GetBlockLocations, 16 TiB" => door.old().get_block_locations(door.request(blocks(HUGE, 0))),
+    "GetBlockLocations, 16 TiB" => door.old().get_block_locations(door.request(requests::locations(HUGE, 0))),
     "GetNodeInfo, 16 TiB" => door.old().get_node_info(door.request(dfs::GetNodeInfoRequest { path: HUGE.into() })),
     "GetReplicationInfo, 16 TiB" =>
         door.old().get_replication_info(door.request(dfs::GetReplicationInfoRequest { path: HUGE.into() })),
@@ -98,13 +98,7 @@ impl Door {
     }
 
     async fn change(&self, operations: Vec<Operation>) -> Result<(), Status> {
-        let operations = operations.into_iter().map(|operation| v1::Operation {
-            operation: Some(operation),
-        });
-        let request = v1::ChangeRequest {
-            operations: operations.collect(),
-            atomic: false,
-        };
+        let request = requests::change(operations);
         self.files().change(self.request(request)).await.map(drop)
     }
 
@@ -149,10 +143,6 @@ fn locate(path: &str) -> v1::LocateRequest {
 fn each(path: &str) -> v1::LocateEachRequest {
     let files = vec![locate(path); 1000];
     v1::LocateEachRequest { files }
-}
-
-fn blocks(path: &str, size: i64) -> dfs::GetBlockLocationsRequest {
-    requests::locations(path, size)
 }
 
 fn attributes(names: usize) -> Operation {

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use minfs_client::{Client, Operation, Options, Source};
+use minfs_client::Operation;
 use minfs_proto::admin::Right;
 use minfs_proto::dfs::FileType;
 use minfs_proto::v1::{self, file_system_client::FileSystemClient};
@@ -29,8 +29,9 @@ use tonic::Code;
 
 use self::kinds::{Door, KINDS, Kind};
 use crate::support::blocks::DataServers;
-use crate::support::cluster::{Cluster, EVENTUALLY, Setup, connect_with, turn};
+use crate::support::cluster::{Cluster, Setup, connect_with, turn};
 use crate::support::memory::{Memory, cap_memory, memory};
+use crate::support::requests;
 use crate::support::s3_gateway::Gateway;
 
 /// The memory cap of each process, in bytes.
@@ -78,14 +79,7 @@ impl Scene {
             &[("MINFS_SECURITY_DIR", dir.to_str().unwrap())],
         );
         let tls = cluster.tls_of("anna", Mode::Required);
-        let options = Options {
-            timeout: EVENTUALLY,
-            tls: tls.clone(),
-            ..Options::default()
-        };
-        let anna = Client::connect(Source::servers(&cluster.servers()).unwrap(), options)
-            .await
-            .unwrap();
+        let anna = cluster.client_of("anna").await;
         let bottom = kinds::prepare(&anna, fat, levels).await;
 
         let key = admin.add_key("anna").await.unwrap();
@@ -159,10 +153,7 @@ impl Scene {
         let stop = done.clone();
         // With a runtime of his own, bob does not wait for anna's work in this process.
         let bob = std::thread::spawn(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()
-                .unwrap();
+            let runtime = tokio::runtime::LocalRuntime::new().unwrap();
             runtime.block_on(async { puts(FileSystemClient::new(connect_with(&tls, &addr)), &stop).await })
         });
         let senders = kinds.iter().flat_map(|kind| std::iter::repeat_n(*kind, loops));
@@ -213,12 +204,7 @@ async fn puts(mut bob: FileSystemClient<tonic::transport::Channel>, stop: &Atomi
         crc32c: crc32c::crc32c(&[1; 1000]),
         ..v1::Put::default()
     };
-    let request = v1::ChangeRequest {
-        operations: vec![v1::Operation {
-            operation: Some(Operation::Put(put)),
-        }],
-        atomic: false,
-    };
+    let request = requests::change([Operation::Put(put)]);
     let (mut times, mut ticks) = (Vec::new(), tokio::time::interval(Duration::from_millis(10)));
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while times.is_empty() || !stop.load(Ordering::Relaxed) {

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use minfs_proto::admin::GetMetricsRequest;
 use minfs_proto::admin::admin_service_client::AdminServiceClient;
-use minfs_proto::dfs::ListDirectoryRequest;
 use minfs_proto::ids::BlockId;
 use minfs_security::Mode;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -19,6 +18,7 @@ use crate::support::blocks::DataServers;
 use crate::support::cluster::Cluster;
 use crate::support::mount::MountPoints;
 use crate::support::process::program;
+use crate::support::requests;
 use crate::support::skip::skip;
 
 /// A cluster, and the place for its mounts.
@@ -119,12 +119,7 @@ impl Site {
             }
             // The status of one request of an old client.
             ["list", path] => {
-                let listed = cluster
-                    .raw(0)
-                    .list_directory(ListDirectoryRequest {
-                        path: path.to_owned(),
-                    })
-                    .await;
+                let listed = cluster.raw(0).list_directory(requests::list(path)).await;
                 return listed.map_or_else(|status| status.code() as u64, |_| 0);
             }
             ["shards"] => {

@@ -1,13 +1,11 @@
 //! A file that is changed as a mount changes it, and the bytes that it must have.
 
-use std::io::Cursor;
-
-use minfs_client::files::{Content, Files, Patch, TransferOptions};
+use minfs_client::files::{Files, Patch, TransferOptions};
 use minfs_client::proto::v1::write_range::Source;
 use minfs_client::proto::v1::{Handle, Time, Write, WriteRange};
 use minfs_client::{Client, Session};
 
-use crate::support::blocks::content;
+use crate::support::blocks::{content, put_bytes};
 use crate::support::wait::until_newest_format;
 
 /// More than a DataServer assembles at a time, and no multiple of a chunk.
@@ -33,8 +31,7 @@ impl PatchedFile {
             Files::new(client.clone(), TransferOptions::default()),
             content(0, size),
         );
-        let whole = Content::new(Box::new(Cursor::new(bytes.clone())), Some(size as u64), "content");
-        files.put(whole, path, &|_| ()).await.unwrap();
+        put_bytes(&files, path, &bytes).await;
         PatchedFile::open(client, path, bytes).await
     }
 

@@ -11,7 +11,7 @@ use std::io::Cursor;
 use std::os::unix::fs::MetadataExt;
 
 use minfs_client::files::{Content, Files, TransferError, TransferOptions};
-use minfs_client::{Client, Options, Replace, Source};
+use minfs_client::{Client, Replace};
 use minfs_dataserver::testing::{self, Peer};
 use minfs_proto::admin::Right;
 use minfs_proto::blocks::ReadRequest;
@@ -285,12 +285,7 @@ async fn a_secured_cluster_assembles_for_who_has_a_ticket_and_for_old_clients() 
         cluster.add_user(user, "/", Right::Write).await;
     }
     let tls = cluster.tls_of("anna", Mode::Required);
-    let options = Options {
-        tls: tls.clone(),
-        ..Options::default()
-    };
-    let anna = Client::connect(Source::servers(&cluster.servers()).unwrap(), options);
-    let anna = anna.await.unwrap();
+    let anna = cluster.client_of("anna").await;
     let file = PatchedFile::of_all_kinds(&anna, "/f").await;
     assert!(whole(&anna, "/f").await == file.bytes);
 

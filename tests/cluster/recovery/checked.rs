@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use minfs_client::proto::dfs::{FileType, FinalizeWriteRequest, GetBlockLocationsRequest};
+use minfs_client::proto::dfs::FileType;
 use minfs_dataserver::testing::{declared, peer, read, write};
 use serde_json::Value;
 
@@ -11,6 +11,7 @@ use crate::integrity::until_sealed;
 use crate::support::blocks::{DataServers, content, delete_request};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::minfs::{done, ended, got, minfs, put};
+use crate::support::requests;
 use crate::support::wait::{eventually, until};
 
 /// More than the MetaServers take inline.
@@ -38,18 +39,8 @@ async fn put_file(cluster: &Cluster, path: &str, seed: u64) -> u64 {
 
 /// Like [`put_file`], by the calls of the Java SDK. `seed_at` gives the content for the address of each replica.
 async fn put_without_checksum(cluster: &Cluster, path: &str, seed_at: impl Fn(&str) -> u64) -> u64 {
-    cluster
-        .any_client()
-        .await
-        .create(path, FileType::File)
-        .await
-        .unwrap();
-    let (path, size) = (path.to_owned(), SIZE as i64);
-    let request = GetBlockLocationsRequest {
-        path: path.clone(),
-        size,
-        ..Default::default()
-    };
+    cluster.create(path, FileType::File).await;
+    let request = requests::locations(path, SIZE as i64);
     let allocated = cluster
         .raw(0)
         .get_block_locations(request)
@@ -60,12 +51,7 @@ async fn put_without_checksum(cluster: &Cluster, path: &str, seed_at: impl Fn(&s
     for addr in &block.locations {
         write_replica(addr, block.block_id, content(seed_at(addr), SIZE)).await;
     }
-    let request = FinalizeWriteRequest {
-        path,
-        inode: allocated.inode,
-        size,
-        ..Default::default()
-    };
+    let request = requests::finalize(path, allocated.inode, SIZE as i64, "");
     cluster.raw(0).finalize_write(request).await.unwrap();
     block.block_id
 }

@@ -10,12 +10,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread::JoinHandle;
 
 use minfs_client::Client;
-use minfs_client::files::{Content, Files, TransferOptions};
+use minfs_client::files::{Files, TransferOptions};
 use minfs_client::proto::admin::Role;
 
 use super::{file, metaserver, put_files, text};
 use crate::patched_files::file::PatchedFile;
-use crate::support::blocks::{DataServers, checked, content};
+use crate::support::blocks::{DataServers, checked, content, put_bytes};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::minfs::{done, ended, got, minfs, put};
 use crate::support::small_disk::SmallDisk;
@@ -59,9 +59,7 @@ async fn replace_until(client: Client, versions: &AtomicU64, stop: &AtomicBool) 
     let files = Files::new(client, TransferOptions::default());
     while !stop.load(Relaxed) {
         let version = versions.load(Relaxed) + 1;
-        let bytes = std::io::Cursor::new(content(version, 1000));
-        let new = Content::new(Box::new(bytes), Some(1000), "version");
-        files.put(new, "/busy", &|_| ()).await.unwrap();
+        put_bytes(&files, "/busy", &content(version, 1000)).await;
         versions.store(version, Relaxed);
     }
 }

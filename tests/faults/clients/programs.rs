@@ -11,18 +11,10 @@ use tonic::transport::Channel;
 use super::{Client, DEADLINE, Line, PATHS, TOP, Unit, timed};
 use crate::history::{self, Answer, Op};
 use crate::model::BLOCK;
+use crate::support::requests;
 
 fn target(path: &str) -> Option<Target> {
     Some(path.into())
-}
-
-fn request(operation: Change) -> ChangeRequest {
-    ChangeRequest {
-        operations: vec![Operation {
-            operation: Some(operation),
-        }],
-        atomic: false,
-    }
 }
 
 /// Every version of everything below `directory` can be restored.
@@ -32,11 +24,17 @@ pub async fn keep_all_versions(files: &mut FileSystemClient<Channel>, directory:
         keeps_versions: Some(true),
         ..SetRules::default()
     };
-    files.change(request(Change::SetRules(rules))).await.unwrap();
+    files
+        .change(requests::change([Change::SetRules(rules)]))
+        .await
+        .unwrap();
 }
 
 async fn change(files: &mut FileSystemClient<Line>, operation: Change) -> Result<Done, Status> {
-    let answer = files.change(timed(request(operation))).await?.into_inner();
+    let answer = files
+        .change(timed(requests::change([operation])))
+        .await?
+        .into_inner();
     Ok(answer.results.into_iter().next().unwrap().result.unwrap())
 }
 

@@ -36,16 +36,13 @@ async fn reads_blocks_of_every_size(tls: &Tls, node: &Node) {
     let mut stream = connect(tls, node).await;
     for (id, size) in [(1, WITH_FILE), (2, WITH_FILE + 1), (3, 5 << 20)] {
         let data = some_bytes(size, id as u8);
-        assert!(write(&node.peer, metadata(id, &[]), &data).await.unwrap().success);
+        let written = write(&node.peer, metadata(id, &[]), &data).await;
+        assert!(written.unwrap().success);
         assert!(read_directly(&mut stream, id).await.unwrap() == data, "{size}");
     }
     // A missing block and a packed block are both refused, so the client must use gRPC for them.
-    assert!(
-        write(&node.peer, metadata(4, &[]), b"small")
-            .await
-            .unwrap()
-            .success
-    );
+    let written = write(&node.peer, metadata(4, &[]), b"small").await;
+    assert!(written.unwrap().success);
     for id in [4, 5, 0] {
         assert_eq!(read_directly(&mut stream, id).await, None);
     }

@@ -32,12 +32,8 @@ async fn blocks_of_every_size_reach_all_replicas_and_a_failed_one_is_named() {
     let (writes, all) = (DirectWrites::new(Tls::off()), [a.addr(), b.addr(), c.addr()]);
     for (id, size) in [(1, 1), (2, 256 << 10), (3, (256 << 10) + 1), (4, (4 << 20) + 7)] {
         let data = some_bytes(size, id as u8);
-        assert!(
-            write_directly(&writes, &a, &declared(id, &all, &data), &data)
-                .await
-                .unwrap()
-                .success
-        );
+        let written = write_directly(&writes, &a, &declared(id, &all, &data), &data).await;
+        assert!(written.unwrap().success);
         for node in [&a, &b, &c] {
             assert!(node.read(id).await.unwrap() == data, "{size}");
         }
@@ -86,12 +82,8 @@ async fn wrong_and_incomplete_data_are_stored_nowhere() {
         assert!(said[0] == READY && String::from_utf8_lossy(&said).contains("has ended before the block"));
     }
     assert!(nodes.iter().all(|node| node.blocks().0.is_empty()));
-    assert!(
-        write_directly(&writes, &nodes[0], &right, &data)
-            .await
-            .unwrap()
-            .success
-    );
+    let written = write_directly(&writes, &nodes[0], &right, &data).await;
+    assert!(written.unwrap().success);
 }
 
 #[tokio::test]
@@ -105,12 +97,8 @@ async fn a_shard_is_written_once_and_is_not_forwarded() {
     let through_grpc = write(&a.peer, declared(shard, &[], &data), &data).await;
     assert_eq!(through_grpc.unwrap_err().code(), Code::InvalidArgument);
     for _ in 0..2 {
-        assert!(
-            write_directly(&writes, &a, &declared(shard, &[], &data), &data)
-                .await
-                .unwrap()
-                .success
-        );
+        let written = write_directly(&writes, &a, &declared(shard, &[], &data), &data).await;
+        assert!(written.unwrap().success);
     }
     let replaced = write_directly(&writes, &a, &declared(shard, &[], &other), &other).await;
     assert_eq!(replaced.unwrap_err().code(), Code::PermissionDenied);

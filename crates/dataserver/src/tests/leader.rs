@@ -11,7 +11,8 @@ async fn the_leaders_orders_are_carried_out() {
     let (a, b) = (Node::with(&meta, quick).await, Node::with(&meta, quick).await);
     let data = some_bytes(300_000, 0);
     for block in 1..=20 {
-        assert!(write(&a.peer, metadata(block, &[]), &data).await.unwrap().success);
+        let written = write(&a.peer, metadata(block, &[]), &data).await;
+        assert!(written.unwrap().success);
         meta.order(b.server.id(), Action::CopyBlock, block, &[a.addr()]);
         // The leader repeats the order, and sends an invalid one.
         meta.order(b.server.id(), Action::CopyBlock, block, &[a.addr()]);
@@ -36,7 +37,8 @@ async fn changes_are_reported_soon_and_together() {
     let a = Node::start(&meta).await;
     meta.reported(a.server.id(), &[], &[]).await;
     for block in 1..=20 {
-        assert!(write(&a.peer, metadata(block, &[]), b"x").await.unwrap().success);
+        let written = write(&a.peer, metadata(block, &[]), b"x").await;
+        assert!(written.unwrap().success);
     }
     let all: Vec<u64> = (1..=20).collect();
     let beat = meta.reported(a.server.id(), &all, &[]).await;
@@ -65,7 +67,8 @@ async fn the_heartbeats_follow_a_new_leader() {
     // Without a leader, the DataServer keeps trying.
     second.state().refers_to = Some(None);
     drop(first);
-    assert!(write(&a.peer, metadata(1, &[]), b"x").await.unwrap().success);
+    let written = write(&a.peer, metadata(1, &[]), b"x").await;
+    assert!(written.unwrap().success);
     second.state().refers_to = None;
     second.reported(a.server.id(), &[1], &[]).await;
 }
@@ -78,7 +81,8 @@ async fn meta_servers_of_another_cluster_get_no_reports_and_give_no_orders() {
         settings.heartbeat_interval = Duration::from_millis(50);
     })
     .await;
-    assert!(write(&a.peer, metadata(1, &[]), b"x").await.unwrap().success);
+    let written = write(&a.peer, metadata(1, &[]), b"x").await;
+    assert!(written.unwrap().success);
     meta.reported(a.server.id(), &[1], &[]).await;
     let pinned = std::fs::read_to_string(a.path().join("cluster")).unwrap();
     assert_eq!(pinned, "own\n");
@@ -148,12 +152,8 @@ async fn external_changes_to_block_files_are_reported() {
     })
     .await;
     for block in 1..=3 {
-        assert!(
-            write(&a.peer, metadata(block, &[]), &some_bytes(WITH_FILE, 0))
-                .await
-                .unwrap()
-                .success
-        );
+        let written = write(&a.peer, metadata(block, &[]), &some_bytes(WITH_FILE, 0)).await;
+        assert!(written.unwrap().success);
     }
     meta.reported(a.server.id(), &[1, 2, 3], &[]).await;
     std::fs::remove_file(block_file(a.path(), 1)).unwrap();
@@ -172,7 +172,8 @@ async fn the_scrubber_finds_silent_damage() {
     let sizes = [100_000, 100_000, 100_000, WITH_FILE];
     for (block, size) in (1..).zip(sizes) {
         let data = some_bytes(size, 0);
-        assert!(write(&a.peer, metadata(block, &[]), &data).await.unwrap().success);
+        let written = write(&a.peer, metadata(block, &[]), &data).await;
+        assert!(written.unwrap().success);
     }
     // The second block is in the middle of the pack.
     let pack = stored_blocks(a.path()).remove(&2).unwrap();

@@ -64,15 +64,8 @@ async fn data_arrive_whole_in_pieces_of_any_size() {
     let mut rest = Bytes::from(data.clone());
     let pieces = sizes.map(|size| chunk(rest.split_to(size)));
     let messages = stream::iter([first(metadata(1, &[b.addr()]))]).chain(stream::iter(pieces));
-    assert!(
-        a.peer
-            .clone()
-            .write_block(messages)
-            .await
-            .unwrap()
-            .get_ref()
-            .success
-    );
+    let answer = a.peer.clone().write_block(messages).await;
+    assert!(answer.unwrap().get_ref().success);
     assert!(a.read(1).await.unwrap() == data && b.read(1).await.unwrap() == data);
 }
 

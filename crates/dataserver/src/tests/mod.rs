@@ -361,15 +361,8 @@ async fn copy_and_delete_by_request() {
             block_id: 7,
             ..Default::default()
         };
-        assert!(
-            b.peer
-                .clone()
-                .delete_block(request)
-                .await
-                .unwrap()
-                .into_inner()
-                .success
-        );
+        let answer = b.peer.clone().delete_block(request).await;
+        assert!(answer.unwrap().get_ref().success);
         assert_eq!(b.read(7).await, Err(Code::NotFound));
     }
 }

@@ -181,12 +181,8 @@ async fn the_size_and_the_number_of_calls_are_limited() {
     assert_eq!(a.blocks().0, [0; 0]);
 
     // A larger block is read with the older call.
-    assert!(
-        write(&a.peer, metadata(7, &[]), &some_bytes(MAX_BLOCK_BYTES + 1, 0))
-            .await
-            .unwrap()
-            .success
-    );
+    let written = write(&a.peer, metadata(7, &[]), &some_bytes(MAX_BLOCK_BYTES + 1, 0)).await;
+    assert!(written.unwrap().success);
     assert_eq!(
         read_all(&a, vec![7]).await.unwrap()[0].code,
         Code::OutOfRange as u32

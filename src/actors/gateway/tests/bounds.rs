@@ -270,10 +270,7 @@ async fn a_proposal_has_an_unknown_outcome_when_the_raft_node_stops() {
     rig.with(|neighbour, _| neighbour.on_propose = Script::Hold(closed()))
         .await;
     let mut client = rig.client.clone();
-    let request = CreateNodeRequest {
-        path: "/f".into(),
-        r#type: 2,
-    };
+    let request = creation("/f", 2);
     let create = actix::spawn(async move { client.create_node(request).await });
     until("it is asked", async || {
         rig.with(|neighbour, _| neighbour.proposals.len()).await == 1

@@ -268,12 +268,8 @@ async fn a_follower_forwards_requests_to_the_leader() {
 async fn a_forwarded_heartbeat_keeps_the_address_of_its_sender() {
     let rig = Rig::leading().await;
     let mut request = Request::new(heartbeat_request("ds-1".into(), "[::]:8001".into()));
-    request
-        .metadata_mut()
-        .insert(metadata::FORWARDED, "meta-2".parse().unwrap());
-    request
-        .metadata_mut()
-        .insert(metadata::PEER, "10.1.2.3".parse().unwrap());
+    set_header(&mut request, metadata::FORWARDED, "meta-2");
+    set_header(&mut request, metadata::PEER, "10.1.2.3");
     rig.client.clone().heartbeat(request).await.unwrap();
     assert_eq!(
         rig.with(|neighbour, _| neighbour.beats[0].addr.clone()).await,

@@ -168,9 +168,7 @@ async fn a_user_who_fills_the_server_does_not_keep_another_out() {
         .await;
     let stat = |user: &str| {
         let mut request = tonic::Request::new(GetNodeInfoRequest { path: "/".into() });
-        request
-            .metadata_mut()
-            .insert("test-identity", format!("user {user}").parse().unwrap());
+        set_header(&mut request, "test-identity", &format!("user {user}"));
         let mut client = rig.client.clone();
         actix::spawn(async move { client.get_node_info(request).await })
     };

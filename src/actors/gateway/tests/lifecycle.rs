@@ -49,10 +49,7 @@ async fn a_stop_changes_health_and_answers_the_requests_in_flight() {
     let held = gate.clone();
     rig.with(move |neighbour, _| neighbour.on_propose = Script::Hold(held))
         .await;
-    let request = CreateNodeRequest {
-        path: "/f".into(),
-        r#type: 2,
-    };
+    let request = creation("/f", 2);
     let mut client = rig.client.clone();
     let create = actix::spawn(async move { client.create_node(request).await });
     until("the create waits", async || {

@@ -625,11 +625,7 @@ impl Rig {
     }
 
     async fn create(&self, path: &str, kind: i32) -> Result<Response<SimpleResponse>, Status> {
-        let request = CreateNodeRequest {
-            path: path.into(),
-            r#type: kind,
-        };
-        self.client.clone().create_node(request).await
+        self.client.clone().create_node(creation(path, kind)).await
     }
 
     async fn stat(&self, path: &str) -> Result<StatInfo, Status> {
@@ -799,4 +795,13 @@ fn heartbeat_request(data_server_id: String, data_server_addr: String) -> Heartb
         data_server_addr,
         ..Default::default()
     }
+}
+
+fn creation(path: &str, r#type: i32) -> CreateNodeRequest {
+    let path = path.to_owned();
+    CreateNodeRequest { path, r#type }
+}
+
+fn set_header<T>(request: &mut tonic::Request<T>, name: &'static str, value: &str) {
+    request.metadata_mut().insert(name, value.parse().unwrap());
 }

@@ -12,17 +12,12 @@ use crate::testing;
 
 pub(super) fn with_id<T>(message: T, id: &'static str) -> Request<T> {
     let mut request = Request::new(message);
-    request
-        .metadata_mut()
-        .insert(metadata::REQUEST_ID, id.parse().unwrap());
+    set_header(&mut request, metadata::REQUEST_ID, id);
     request
 }
 
 fn create(path: &str) -> CreateNodeRequest {
-    CreateNodeRequest {
-        path: path.into(),
-        r#type: FileType::File.into(),
-    }
+    creation(path, FileType::File.into())
 }
 
 #[actix::test]

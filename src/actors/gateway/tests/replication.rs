@@ -54,10 +54,8 @@ async fn under_and_over_replicated_files_are_reported() {
     reported(&rig, fewer).await;
     let answer = rig.replication("/d/e/two").await.unwrap();
     let file = &answer.files[0];
-    assert_eq!(
-        (file.status.as_str(), file.actual_replicas),
-        ("under_replicated", 2)
-    );
+    assert_eq!(file.status, "under_replicated");
+    assert_eq!(file.actual_replicas, 2);
     assert_eq!(file.blocks[0].locations, ["ds-2:8000", "ds-3:8000"]);
     assert_eq!(file.blocks[0].expected_locations.len(), 3);
     assert_eq!(answer.under_replicated_files, 1);
@@ -67,10 +65,8 @@ async fn under_and_over_replicated_files_are_reported() {
     reported(&rig, more).await;
     let answer = rig.replication("/d/e/two").await.unwrap();
     let file = &answer.files[0];
-    assert_eq!(
-        (file.status.as_str(), file.actual_replicas),
-        ("over_replicated", 3)
-    );
+    assert_eq!(file.status, "over_replicated");
+    assert_eq!(file.actual_replicas, 3);
     assert_eq!(file.blocks[0].replica_count, 4);
     assert_eq!(answer.over_replicated_files, 1);
     for location in file.blocks.iter().flat_map(|block| &block.locations) {
@@ -123,10 +119,8 @@ async fn damaged_replicas_do_not_count() {
     reported(&rig, vec![report(1, &[3]), report(2, &[3]), third]).await;
     let answer = rig.replication("/d/one").await.unwrap();
     let file = &answer.files[0];
-    assert_eq!(
-        (file.status.as_str(), file.actual_replicas),
-        ("under_replicated", 2)
-    );
+    assert_eq!(file.status, "under_replicated");
+    assert_eq!(file.actual_replicas, 2);
     assert_eq!(file.blocks[0].locations, ["ds-1:8000", "ds-2:8000"]);
     assert_eq!(
         file.blocks[0].expected_locations,

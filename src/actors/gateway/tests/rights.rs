@@ -116,10 +116,7 @@ impl Secured {
             }};
         }
         match rpc {
-            Rpc::CreateNode => ask!(meta.create_node(CreateNodeRequest {
-                path: format!("{path}/new"),
-                r#type: 3
-            })),
+            Rpc::CreateNode => ask!(meta.create_node(creation(&format!("{path}/new"), 3))),
             Rpc::DeleteNode => ask!(meta.delete_node(DeleteNodeRequest {
                 path,
                 recursive: true
@@ -663,13 +660,9 @@ async fn only_servers_act_for_users_and_only_gateways_get_keys() {
     let acting = async |identity: &'static str, forwarded: bool| {
         let asked = GetNodeInfoRequest { path: "/a/x".into() };
         let mut request = secured.request(&Shown::Identity(identity), asked);
-        request
-            .metadata_mut()
-            .insert(metadata::USER, "anna".parse().unwrap());
+        set_header(&mut request, metadata::USER, "anna");
         if forwarded {
-            request
-                .metadata_mut()
-                .insert(metadata::FORWARDED, "meta-2".parse().unwrap());
+            set_header(&mut request, metadata::FORWARDED, "meta-2");
         }
         let answer = secured.rig.client.clone().get_node_info(request).await;
         answer.map_or_else(|status| status.code(), |_| Code::Ok)
@@ -720,7 +713,7 @@ async fn many_wrong_tokens_are_not_looked_at() {
     // Claiming another client address in the forwarding headers does not avoid the lockout.
     let mut request = secured.request(&wrong, v1::StatRequest::default());
     for (name, value) in [(metadata::FORWARDED, "meta-2"), (metadata::PEER, "10.0.0.1")] {
-        request.metadata_mut().insert(name, value.parse().unwrap());
+        set_header(&mut request, name, value);
     }
     assert_eq!(
         refused(secured.files().stat(request).await).0,

@@ -49,6 +49,15 @@ fn crashed(dir: &TempDir) -> TempDir {
     copy
 }
 
+/// A new store with the blocks 1 to `count`, of 1,000 bytes each.
+fn with_blocks(count: u64) -> (TempDir, BlockStore) {
+    let (dir, store) = temporary(open);
+    for id in 1..=count {
+        put(&store, id, &bytes(1000, id as u8));
+    }
+    (dir, store)
+}
+
 fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
@@ -130,10 +139,7 @@ fn records_of_an_earlier_pack_in_the_same_space_do_not_count() {
 
 #[test]
 fn a_damaged_record_does_not_hide_later_ones() {
-    let (dir, store) = temporary(open);
-    for id in 1..=4 {
-        put(&store, id, &bytes(1000, id as u8));
-    }
+    let (dir, _store) = with_blocks(4);
     let heads = contents(&dir, 1).heads;
     // The head of a record, its data, and the size of the record.
     for (at, expected) in [
@@ -199,10 +205,7 @@ fn after_a_failed_flush_a_new_pack_goes_on() {
 
 #[test]
 fn a_full_disk_can_be_emptied() {
-    let (dir, store) = temporary(open);
-    for id in 1..=20 {
-        put(&store, id, &bytes(1000, id as u8));
-    }
+    let (dir, store) = with_blocks(20);
     fail_next(&dir, io::ErrorKind::StorageFull);
     let full = |store: &BlockStore| {
         let put = wait(store.put_unchecked(vec![(BlockId(30), vec![Bytes::from_static(b"x")])]));
@@ -228,10 +231,7 @@ fn a_full_disk_can_be_emptied() {
 
 #[test]
 fn a_damaged_block_is_known_until_it_is_replaced_or_deleted() {
-    let (dir, store) = temporary(open);
-    for id in 1..=4 {
-        put(&store, id, &bytes(1000, id as u8));
-    }
+    let (dir, store) = with_blocks(4);
     for head in &contents(&dir, 1).heads[1..] {
         flip(&pack(&dir, 1), head.offset as usize + 500);
         std::assert_matches!(get(&store, head.block.0), Err(ReadError::Damaged { .. }));
@@ -253,10 +253,7 @@ fn a_damaged_block_is_known_until_it_is_replaced_or_deleted() {
 
 #[test]
 fn compaction_keeps_blocks_readers_and_needed_tombstones() {
-    let (dir, store) = temporary(open);
-    for id in 1..=35 {
-        put(&store, id, &bytes(1000, id as u8));
-    }
+    let (dir, store) = with_blocks(35);
     assert_eq!(packs(&dir), [1, 2, 3, 4, 5]);
     // One block of the first pack is deleted, and nearly all of the third one, which is damaged as well.
     let third: Vec<_> = contents(&dir, 3).heads;
@@ -309,10 +306,7 @@ fn compaction_keeps_blocks_readers_and_needed_tombstones() {
 
 #[test]
 fn a_crash_during_a_compaction_brings_no_deleted_block_back() {
-    let (dir, store) = temporary(open);
-    for id in 1..=12 {
-        put(&store, id, &bytes(1000, id as u8));
-    }
+    let (dir, store) = with_blocks(12);
     for id in 3..=7 {
         wait(store.delete(BlockId(id))).unwrap();
     }
@@ -346,10 +340,7 @@ fn a_crash_during_a_compaction_brings_no_deleted_block_back() {
 
 #[test]
 fn a_removed_or_truncated_pack_is_noticed() {
-    let (dir, store) = temporary(open);
-    for id in 1..=20 {
-        put(&store, id, &bytes(1000, id as u8));
-    }
+    let (dir, store) = with_blocks(20);
     let heads = [1, 2, 3].map(|number| contents(&dir, number).heads);
     fs::remove_file(pack(&dir, 1)).unwrap();
     let cut = File::options().write(true).open(pack(&dir, 2)).unwrap();

@@ -388,6 +388,15 @@ fn write_directly(
     txn.commit().unwrap();
 }
 
+fn create_with(raw: &str, kind: NewKind, attributes: AttributeChange) -> Op {
+    let target = target(raw);
+    Op::Client(ClientOp::Create {
+        target,
+        kind,
+        attributes,
+    })
+}
+
 fn delete_forever(raw: &str, recursive: bool) -> Op {
     let target = target(raw);
     ClientOp::DeleteForever { target, recursive }.into()

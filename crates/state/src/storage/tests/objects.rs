@@ -42,12 +42,8 @@ fn filled(dir: &Path, keys: &BTreeSet<String>) -> Storage {
         }
         for (end, _) in path.match_indices('/').skip(2) {
             if made.insert(path[..end].to_owned()) {
-                let directory = ClientOp::Create {
-                    target: target(&path[..end]),
-                    kind: NewKind::Directory,
-                    attributes: implicit(),
-                };
-                commands.push(at(1, directory.into()));
+                let directory = create_with(&path[..end], NewKind::Directory, implicit());
+                commands.push(at(1, directory));
             }
         }
         commands.push(at(1, touch(&path)));

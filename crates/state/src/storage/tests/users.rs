@@ -420,11 +420,11 @@ fn settings_about_versions_need_the_right_to_administer() {
     .unwrap();
     apply_op(&mut storage, set("/a/d", VERSIONING, Some("Enabled"))).unwrap();
     apply_op(&mut storage, set("/a", LIFECYCLE, of_versions)).unwrap();
-    let create = Op::Client(ClientOp::Create {
-        target: target("/a/d/inner"),
-        kind: NewKind::Directory,
-        attributes: change(VERSIONING, Some("Suspended")),
-    });
+    let create = create_with(
+        "/a/d/inner",
+        NewKind::Directory,
+        change(VERSIONING, Some("Suspended")),
+    );
     let changes = vec![
         set("/a/d", VERSIONING, Some("Suspended")),
         set("/a/d", VERSIONING, None),

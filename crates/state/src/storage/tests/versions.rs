@@ -42,15 +42,6 @@ fn extended(name: &str, value: Option<&str>) -> AttributeChange {
     }
 }
 
-fn create_with(raw: &str, kind: NewKind, attributes: AttributeChange) -> Op {
-    let target = target(raw);
-    Op::Client(ClientOp::Create {
-        target,
-        kind,
-        attributes,
-    })
-}
-
 fn of_size(raw: &str, size: usize) -> Op {
     put(raw, &b"12345678"[..size], &[1, 2])
 }
