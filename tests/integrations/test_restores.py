@@ -250,7 +250,7 @@ class Restores(unittest.TestCase):
                 site.minfs("mkdir", "-p", f"/data/{top}/sub")
             site.minfs(*as_anna, "restore", path)
             self.assertEqual(site.minfs("cat", path, f"/data/from-{top}"), b"lastlast")
-            self.assertIn(f"earlier directory /data/{top},".encode(), site.attempt("rm", "-f", "--forever", path).stderr)
+            self.assertIn(f"earlier directory /data/{top}:".encode(), site.attempt("rm", "-f", "--forever", path).stderr)
             site.minfs("mv", f"/data/{top}", "/data/aside")
             site.minfs("rm", "-r", "--forever", f"/data/{top}")
             site.minfs("mv", "/data/aside", f"/data/{top}")
@@ -260,12 +260,37 @@ class Restores(unittest.TestCase):
         site = self.start("--bucket", "data")
         for top, renewed in (("/data/a", "/data/a"), ("/data/b", "/data/b/sub")):
             site.s3.put_object(Bucket="data", Key=f"{top[-1]}/sub/secret", Body=b"x")
-            for folder in [renewed] * 20 + [top]:
+            for folder in [renewed] * 70 + [top]:
                 site.minfs("rm", "-r", folder)
                 site.minfs("mkdir", "-p", f"{top}/sub")
             self.assertEqual(site.attempt("rm", "-f", "--forever", f"{top}/sub/secret").returncode, 5)
             site.minfs("restore", f"{top}/sub/secret")
             self.assertEqual(site.minfs("cat", f"{top}/sub/secret"), b"x")
+
+    def test_an_erasure_fails_if_a_moved_directory_or_a_snapshot_keeps_the_path(self):
+        site = self.start()
+        site.minfs("mkdir", "/moved", "/linked")
+        site.minfs("ln", "-s", "linked", "/link")
+        for name in ("moved", "linked"):
+            site.put(f"/{name}/f", "secret")
+        site.minfs("snapshot", "create", "then")
+        site.minfs("mv", "/moved", "/trash")
+        site.minfs("rm", "-r", "/linked")
+        site.minfs("mkdir", "/moved", "/linked")
+        # Only the snapshot shows that the link has led to another directory.
+        for path, keeper in (("/moved/f", b"directory /moved:"), ("/link/f", b"snapshot then:")):
+            site.put(path, "new")
+            erased = site.attempt("rm", "--forever", path)
+            self.assertEqual((erased.returncode, keeper in erased.stderr), (5, True), erased)
+        site.minfs("rm", "--forever", "/trash/f")
+        site.minfs("rm", "-f", "--forever", "/moved/f")
+
+    def test_an_erasure_takes_a_deleted_name_for_no_pattern(self):
+        site = self.start()
+        site.minfs("mkdir", "/run[1]", "/run1")
+        site.minfs("rm", "-r", "/run[1]")
+        site.minfs("rm", "-r", "--forever", "/run[1]")
+        self.assertEqual([site.attempt(*command).returncode for command in (("log", "/run[1]"), ("stat", "/run1"))], [3, 0])
 
     def test_an_emptied_folder_keeps_its_quota(self):
         site = self.start("--bucket", "data")

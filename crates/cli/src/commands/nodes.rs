@@ -2,7 +2,6 @@
 
 use clap::Args;
 use minfs_client::proto::{refusals, v1};
-use minfs_client::tree::{deleted_directory, former_directory};
 use minfs_client::{Client, Error, Kind, Operation};
 use serde_json::json;
 
@@ -11,6 +10,8 @@ use crate::shared::failure::{Exit, Failure};
 use crate::shared::glob;
 use crate::shared::output::{Output, join, name_of};
 use crate::shared::paths::{clean, target};
+use crate::shared::pattern::WILDCARDS;
+use crate::shared::remains::Remains;
 
 /// Create directories
 #[derive(Debug, Args)]
@@ -91,7 +92,9 @@ pub(crate) struct Rm {
     #[arg(short = 'n', long)]
     dry_run: bool,
     /// Delete permanently, including all earlier versions in the history and in snapshots. This cannot be undone. It
-    /// also works for paths that are already deleted, if their directory exists
+    /// also works for paths that are already deleted, if their directory exists, but wildcards match only existing paths.
+    /// It fails if an earlier directory with the same path still has versions. If that directory was moved, erase the
+    /// file at its new path. If it was deleted, delete the snapshots that have it, and let its history expire
     #[arg(long)]
     forever: bool,
     /// Absolute paths
@@ -110,19 +113,24 @@ impl Rm {
             };
             Ok((path, operation))
         };
-        let paths = glob::expand(client, &self.paths).await?.into_iter();
-        let changes: Vec<_> = paths.map(delete).collect::<Result<_, Error>>()?;
+        let mut remains = Remains::default();
+        let mut paths = Vec::new();
+        for typed in &self.paths {
+            // A deleted name such as `run[1]` is no pattern, which would erase `run1` instead.
+            if self.forever && typed.contains(WILDCARDS) && remains.has_past(client, typed).await? {
+                paths.push(typed.clone());
+            } else {
+                paths.extend(glob::expand(client, std::slice::from_ref(typed)).await?);
+            }
+        }
+        let changes: Vec<_> = paths.into_iter().map(delete).collect::<Result<_, Error>>()?;
         let what = if self.dry_run { "delete" } else { "removed" };
         let mut batch = Batch::new(client, out, what).ignoring_missing(self.force);
         for (path, operation) in changes {
             if self.forever
-                && let Err(error) = self.check_erasable(client, &path).await
+                && let Some(keeper) = remains.keeper_of(client, &clean(&path)?).await?
             {
-                batch.pretend(out, path, Err(error))?;
-            } else if self.forever
-                && let Some(top) = former_directory(client, &clean(&path)?).await?
-            {
-                let result = self.erase_in_part(client, &path, top, operation).await;
+                let result = self.erase_in_part(client, &path, &keeper, operation).await;
                 batch.pretend(out, path, result)?;
             } else if self.dry_run {
                 let checked = self.check(client, &path).await;
@@ -134,44 +142,26 @@ impl Rm {
         batch.finish(out).await
     }
 
-    /// Fails if `path` is in a deleted directory. The MetaServers do not find it there, but a restore would.
-    async fn check_erasable(&self, client: &Client, path: &str) -> Result<(), Error> {
-        let path = clean(path)?;
-        let (parent, _) = path.rsplit_once('/').unwrap_or_default();
-        if !parent.is_empty()
-            && matches!(client.find(parent).await, Ok(None))
-            && let Some((top, _)) = deleted_directory(client, parent).await?
-            && client.find(top).await?.is_none()
-        {
-            let why = format!("{path} is not erased, because {top} is deleted: restore or erase {top}");
-            // `--force` would hide `NotFound`.
-            return Err(if self.force {
-                Error::FailedPrecondition(why)
-            } else {
-                Error::NotFound(why)
-            });
-        }
-        Ok(())
-    }
-
-    /// Erases what the present directory has of `path`, and fails because a deleted directory at `top` has more.
+    /// Erases what the present directory has of `path`, and fails because `keeper` has more.
     async fn erase_in_part(
         &self,
         client: &Client,
         path: &str,
-        top: &str,
+        keeper: &str,
         erase: Operation,
     ) -> Result<(), Error> {
-        if !self.dry_run
-            && let Err(error) = client.change(erase).await
-            && !matches!(error, Error::NotFound(_))
-        {
-            return Err(error);
+        let why = format!("{path} is not erased from {keeper}: see --forever in `minfs rm --help`");
+        let erased = if self.dry_run {
+            Ok(())
+        } else {
+            client.change(erase).await.map(drop)
+        };
+        match erased {
+            // `--force` would hide `NotFound`.
+            Err(Error::NotFound(_)) if !self.force => Err(Error::NotFound(why)),
+            Ok(()) | Err(Error::NotFound(_)) => Err(Error::FailedPrecondition(why)),
+            Err(error) => Err(error),
         }
-        Err(Error::FailedPrecondition(format!(
-            "{path} keeps its versions from an earlier directory {top}, which was deleted. To erase all of that \
-             directory, first rename the present {top}, and then run `minfs rm -r --forever {top}`"
-        )))
     }
 
     /// Checks for `--dry-run` that `path` could be deleted. It does not check the user's rights, which only a real

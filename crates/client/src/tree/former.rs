@@ -11,6 +11,9 @@ use minfs_proto::v1::{Change, Version};
 use super::refill::{child, is_removed_by_gateway, undelete};
 use crate::{Client, Error, Operation, Result, Target};
 
+/// The changes that end a directory's life. One that was renamed lives on, and no restore may take files out of it.
+pub(super) const REMOVED: [Change; 2] = [Change::Deleted, Change::Replaced];
+
 /// The history of a path in a deleted directory.
 pub(super) struct Former {
     /// The length of the path of the topmost deleted directory.
@@ -30,18 +33,19 @@ pub(super) struct Former {
 /// Returns [`Error::NotFound`] if the path never existed, or all its versions have expired.
 pub async fn history(client: &Client, path: &str) -> Result<Vec<Version>> {
     match client.history(path).await {
-        Err(error @ Error::NotFound(_)) => Ok(find(client, path).await?.ok_or(error)?.versions),
+        Err(error @ Error::NotFound(_)) => Ok(find(client, path, &REMOVED).await?.ok_or(error)?.versions),
         versions => versions,
     }
 }
 
-/// Returns the path of a deleted directory that holds earlier versions of the normalized `path`, if there is one.
-/// `DeleteForever` of `path` does not erase these versions.
+/// Returns the former path of a deleted or moved directory that holds earlier versions of the normalized `path`, if
+/// there is one. `DeleteForever` of `path` does not erase these versions.
 ///
 /// # Errors
 /// Fails if the MetaServers do not answer.
 pub async fn former_directory<'a>(client: &Client, path: &'a str) -> Result<Option<&'a str>> {
-    Ok(find(client, path).await?.map(|former| &path[..former.top]))
+    let ends = [Change::Deleted, Change::Replaced, Change::Renamed];
+    Ok(find(client, path, &ends).await?.map(|former| &path[..former.top]))
 }
 
 /// A directory that has had the path `path[..end]`, and is deleted or lies in a deleted directory.
@@ -57,11 +61,11 @@ struct Holder {
     emptied: Option<Vec<Operation>>,
 }
 
-/// Finds the newest deleted directory in which `path` has a history. It searches all that the history has, because
-/// `minfs rm --forever` relies on the answer that there is none.
-pub(super) async fn find(client: &Client, path: &str) -> Result<Option<Former>> {
+/// Finds the newest directory that has a history of `path`, and has lost its name through one of `ends`. It searches
+/// all that the history has, because `minfs rm --forever` relies on the answer that there is none.
+pub(super) async fn find(client: &Client, path: &str, ends: &[Change]) -> Result<Option<Former>> {
     for (top, _) in path.rmatch_indices('/').filter(|(top, _)| *top > 0) {
-        let deleted = deleted_directories(&versions_at(client, path[..top].into()).await?);
+        let deleted = deleted_directories(&versions_at(client, path[..top].into()).await?, ends);
         if deleted.is_empty() {
             continue;
         }
@@ -77,7 +81,8 @@ pub(super) async fn find(client: &Client, path: &str) -> Result<Option<Former>> 
             let (entry, mut versions) = descend(client, path, holder).await?;
             if entry.end < path.len() {
                 versions.retain(|it| it.until <= entry.deleted.until);
-                holders.extend(deleted_directories(&versions).into_iter().map(|deleted| Holder {
+                let deleted = deleted_directories(&versions, ends);
+                holders.extend(deleted.into_iter().map(|deleted| Holder {
                     deleted,
                     was_inside: false,
                     ..entry.clone()
@@ -127,10 +132,10 @@ async fn descend(client: &Client, path: &str, mut holder: Holder) -> Result<(Hol
 
 /// Returns the last deletion of each directory among the `versions` of a name, oldest first. It leaves out a directory
 /// that has been undeleted there, which has its history again.
-fn deleted_directories(versions: &[Version]) -> Vec<Version> {
+fn deleted_directories(versions: &[Version], ends: &[Change]) -> Vec<Version> {
     let present = versions.last().filter(|last| last.until == 0);
     let mut seen: HashSet<u64> = present.map(inode).into_iter().collect();
-    let newest_first = versions.iter().rev().filter(|it| is_deleted_directory(it));
+    let newest_first = versions.iter().rev().filter(|it| is_ended_directory(it, ends));
     let mut deleted = Vec::from_iter(newest_first.filter(|it| seen.insert(inode(it))).cloned());
     deleted.reverse();
     deleted
@@ -148,9 +153,9 @@ async fn versions_at(client: &Client, target: Target) -> Result<Vec<Version>> {
     }
 }
 
-pub(super) fn is_deleted_directory(version: &Version) -> bool {
+pub(super) fn is_ended_directory(version: &Version, ends: &[Change]) -> bool {
     version.until > 0
-        && version.ended_by() == Change::Deleted
+        && ends.contains(&version.ended_by())
         && version.node.as_ref().is_some_and(super::is_folder)
 }
 

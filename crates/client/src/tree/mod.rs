@@ -69,7 +69,7 @@ use minfs_proto::v1::{Copy, Delete, SetAttributes};
 pub use self::former::{former_directory, history};
 pub use self::listing::{Listing, Next, Pair, Since, is_folder};
 use self::listing::{has_lost_object, own_attributes};
-pub use self::undo::{Undone, deleted_directory, undo};
+pub use self::undo::{Undone, undo};
 pub use self::walk::walk;
 use crate::{AttributeChange, Client, Error, Kind, Moment, Operation, Result, Target};
 

@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use minfs_proto::object_keys::{IMPLICIT, VERSIONING};
 use minfs_proto::v1::{Change, Copy, Require, Version};
 
-use super::former::{self, by_inode_of_parent, is_deleted_directory};
+use super::former::{self, REMOVED, by_inode_of_parent, is_ended_directory};
 use super::listing::has_same_bytes;
 use super::readable::check_replacement;
 use super::refill::{is_removed_by_gateway, refill, undelete};
@@ -73,6 +73,10 @@ pub fn undo<'a>(
                 let (last, place) = last.clone()?;
                 undelete_as_writer(client, &last, place, from, to).await?
             }
+            // The servers search only the newest of the directories that have had the same path.
+            Err(Error::NotFound(_)) if let Ok((last, place @ Some(_))) = &last => {
+                undelete_as_writer(client, last, place.clone(), from, to).await?
+            }
             // The folders above may be missing because a quota or a right has refused them.
             Err(Error::NotFound(_))
                 if let Err(refusal @ (Error::FailedPrecondition(_) | Error::Denied(_))) = last =>
@@ -102,13 +106,10 @@ pub fn undo<'a>(
 
 /// Finds the deletion of the directory at the normalized `path`, or else of a directory above it. Returns the path and
 /// the last version of that directory.
-///
-/// # Errors
-/// Fails if the MetaServers do not answer.
-pub async fn deleted_directory<'a>(client: &Client, mut path: &'a str) -> Result<Option<(&'a str, Version)>> {
+async fn deleted_directory<'a>(client: &Client, mut path: &'a str) -> Result<Option<(&'a str, Version)>> {
     loop {
         match (last_version(client, path).await, path.rsplit_once('/')) {
-            (Ok(last), _) if is_deleted_directory(&last) => return Ok(Some((path, last))),
+            (Ok(last), _) if is_ended_directory(&last, &[Change::Deleted]) => return Ok(Some((path, last))),
             (Err(Error::NotFound(_)), Some((parent, _))) if !parent.is_empty() => path = parent,
             (Err(error @ Error::Unavailable(_)), _) => return Err(error),
             (Ok(_) | Err(_), _) => return Ok(None),
@@ -126,7 +127,7 @@ async fn last_anywhere(client: &Client, path: &str, undeletes: bool) -> Result<(
         Err(error @ Error::NotFound(_)) => error,
         last => return Ok((last?, None)),
     };
-    let Some(mut former) = former::find(client, path).await? else {
+    let Some(mut former) = former::find(client, path, &REMOVED).await? else {
         return Err(error);
     };
     if let Some(operations) = former.emptied.filter(|_| undeletes) {
