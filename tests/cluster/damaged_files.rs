@@ -177,10 +177,8 @@ async fn an_unfinished_write_at_the_end_of_the_log_is_removed() {
             cuts + 1
         );
         let client = cluster.client(n).await;
-        client
-            .create(&format!("/more-{at}"), FileType::File)
-            .await
-            .unwrap();
+        let path = format!("/more-{at}");
+        client.create(&path, FileType::File).await.unwrap();
         assert_eq!(list(&cluster, n, "/").await.len(), count + 1 + at);
         cluster.kill(n);
     }

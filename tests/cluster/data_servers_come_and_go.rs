@@ -10,7 +10,7 @@ use etcd_client::GetOptions;
 use minfs_dataserver::testing::WITH_FILE;
 use minfs_proto::dfs::DataServerMsg;
 
-use crate::support::blocks::{DataServers, content};
+use crate::support::blocks::{DataServers, content, impatient};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::etcd::Etcd;
 use crate::support::minfs::{done, ended, got, minfs, put};
@@ -21,9 +21,7 @@ fn patient() -> Setup {
     Setup {
         election_timeout: "20s",
         cluster: "{ heartbeat_timeout: 1h, permanent_down_threshold: 2h }",
-        scheduler: "{ fsck_interval: 1s, gc_interval: 1s }",
-        history: "{ keep: 0 }",
-        ..Setup::default()
+        ..impatient()
     }
 }
 

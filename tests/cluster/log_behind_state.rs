@@ -24,10 +24,8 @@ async fn entries_missing_in_the_log_are_saved_in_a_snapshot_before_new_entries_a
     client.create("/d", FileType::Directory).await.unwrap();
     let mut created = 0;
     until("the follower has a snapshot", EVENTUALLY, async || {
-        client
-            .create(&format!("/d/{created:05}"), FileType::File)
-            .await
-            .unwrap();
+        let path = format!("/d/{created:05}");
+        client.create(&path, FileType::File).await.unwrap();
         created += 1;
         cluster.status(follower).await?.snapshot_index
     })
@@ -42,10 +40,8 @@ async fn entries_missing_in_the_log_are_saved_in_a_snapshot_before_new_entries_a
     cluster.start(follower);
     cluster.level().await;
     for n in 0..5 {
-        client
-            .create(&format!("/d/late-{n}"), FileType::File)
-            .await
-            .unwrap();
+        let path = format!("/d/late-{n}");
+        client.create(&path, FileType::File).await.unwrap();
     }
     cluster.level().await;
     cluster.kill(follower);

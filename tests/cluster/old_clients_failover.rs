@@ -106,12 +106,7 @@ impl OldClient {
         for n in 0..=u32::MAX {
             let path = format!("/{number}-{n}");
             self.call("create", true, async |meta| {
-                let r#type = FileType::File as i32;
-                meta.create_node(CreateNodeRequest {
-                    path: path.clone(),
-                    r#type,
-                })
-                .await
+                meta.create_node(requests::create(&path, FileType::File)).await
             })
             .await;
             self.call("stat", true, async |meta| {

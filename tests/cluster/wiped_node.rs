@@ -72,10 +72,8 @@ async fn a_wiped_voter_does_not_elect_a_stale_leader() {
     let c_has = cluster.answers(c).await.last_log_index.unwrap();
     cluster.kill(c);
     for n in 0..20 {
-        client
-            .create(&format!("/acknowledged-{n:02}"), FileType::File)
-            .await
-            .unwrap();
+        let path = format!("/acknowledged-{n:02}");
+        client.create(&path, FileType::File).await.unwrap();
     }
     let term = cluster.answers(a).await.term;
     // Node B is wiped, and node A is killed.

@@ -468,15 +468,9 @@ impl State {
                     .and_then(|(parent, name)| parent.get(name));
                 let file = match found {
                     Some(Node::File(file)) => file.clone(),
-                    Some(Node::Directory(below)) => {
-                        let size = size_of(below);
-                        let blocks = Some(Vec::new());
-                        let directory = Attributes {
-                            directory: true,
-                            size,
-                            md5: String::new(),
-                            blocks,
-                        };
+                    Some(node @ Node::Directory(_)) => {
+                        let mut directory = attributes(node);
+                        directory.blocks = Some(Vec::new());
                         return vec![Outcome::Ok(Answer::Found(directory))];
                     }
                     None => File::default(),

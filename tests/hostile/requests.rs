@@ -124,10 +124,7 @@ fn bad_value(rng: &mut StdRng) -> Call {
             Call::new(&of("CreateNode"), request.encode_to_vec())
         }
         1 => {
-            let request = CreateNodeRequest {
-                path: format!("/nowhere-{}/f", rng.random::<u64>()),
-                r#type: FileType::File.into(),
-            };
+            let request = requests::create(&format!("/nowhere-{}/f", rng.random::<u64>()), FileType::File);
             Call::new(&of("CreateNode"), request.encode_to_vec())
         }
         2 => {

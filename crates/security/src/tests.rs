@@ -35,7 +35,11 @@ impl Cluster {
     }
 
     fn issue(&self, role: Role, name: &str) -> PathBuf {
-        self.authority.issue(&identity(role, name), &[], YEAR).unwrap()
+        self.issue_for(role, name, YEAR)
+    }
+
+    fn issue_for(&self, role: Role, name: &str, valid: Duration) -> PathBuf {
+        self.authority.issue(&identity(role, name), &[], valid).unwrap()
     }
 
     fn tls(&self, mode: Mode, role: Role, name: &str) -> Tls {
@@ -128,10 +132,7 @@ async fn another_server_than_the_expected_one_is_refused() {
 #[tokio::test]
 async fn the_error_about_an_expired_server_names_the_clock() {
     let cluster = Cluster::new();
-    let expired = cluster
-        .authority
-        .issue(&identity(Role::MetaServer, "meta-1"), &[], Duration::ZERO)
-        .unwrap();
+    let expired = cluster.issue_for(Role::MetaServer, "meta-1", Duration::ZERO);
     let client = cluster.tls(Mode::Required, Role::User, "ann");
     let (seen, _) = connect(&client, meta("meta-1"), &open(Mode::Required, expired)).await;
     let why = seen.unwrap_err();
@@ -142,10 +143,7 @@ async fn the_error_about_an_expired_server_names_the_clock() {
 async fn clients_with_an_expired_or_foreign_certificate_are_refused() {
     let cluster = Cluster::new();
     let server = cluster.tls(Mode::Required, Role::MetaServer, "meta-1");
-    let expired = cluster
-        .authority
-        .issue(&identity(Role::User, "old"), &[], Duration::ZERO)
-        .unwrap();
+    let expired = cluster.issue_for(Role::User, "old", Duration::ZERO);
     let (seen, _) = connect(&open(Mode::Required, expired), meta("meta-1"), &server).await;
     assert!(
         seen.as_ref().unwrap_err().contains("CertificateExpired"),
@@ -223,10 +221,7 @@ async fn a_renewed_certificate_is_used_for_the_next_connection() {
     let cluster = Cluster::new();
     let server = cluster.tls(Mode::Required, Role::MetaServer, "meta-1");
     let before = server.expires().unwrap();
-    let renewed = cluster
-        .authority
-        .issue(&identity(Role::MetaServer, "meta-1"), &[], YEAR * 2)
-        .unwrap();
+    let renewed = cluster.issue_for(Role::MetaServer, "meta-1", YEAR * 2);
     assert!(server.expires().unwrap() > before);
     // The server loads neither a key that does not match its certificate, nor the certificate of another identity.
     let other = cluster.issue(Role::MetaServer, "meta-2");

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::restored::restore;
 use crate::integrity::until_sealed;
-use crate::support::blocks::{DataServers, content, delete_request};
+use crate::support::blocks::{DataServers, content, delete_request, impatient};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::minfs::{done, ended, got, minfs, put};
 use crate::support::requests;
@@ -159,9 +159,7 @@ async fn a_snapshot_is_checked_and_replicated_after_its_deleted_directory_has_ex
     let mut cluster = Cluster::new(Setup {
         nodes: 1,
         cluster: "{ default_replication: 1 }",
-        history: "{ keep: 0 }",
-        scheduler: "{ fsck_interval: 1s, gc_interval: 1s }",
-        ..Setup::default()
+        ..impatient()
     });
     cluster.bootstrap(0);
     let (servers, data) = (cluster.servers(), DataServers::started(&cluster, 2).await);

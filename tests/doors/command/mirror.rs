@@ -22,10 +22,7 @@ async fn a_mirror_is_complete_and_can_be_repeated() {
     assert_eq!(counts(&report), [6, 3, 3, 6, 0]);
     assert!(report["seconds"].as_f64().unwrap() > 0.0);
     assert!(report["entries_per_second"].as_f64().unwrap() > 0.0);
-    assert_eq!(
-        scene.minfs(&["diff", local(&root), "/x/image"]).await,
-        (Exit::Ok, String::new())
-    );
+    assert_same(&scene, local(&root), "/x/image").await;
 
     let (exit, report) = scene.json(&["mirror", local(&root), "/x/image/"]).await;
     assert_eq!((exit, counts(&report)), (Exit::Ok, [6, 3, 3, 0, 6]));
@@ -42,10 +39,7 @@ async fn a_tree_can_be_mirrored_into_the_root() {
     let (root, scene) = (small_tree(), TestEnv::new());
     assert_eq!(scene.minfs(&["mirror", local(&root), "/"]).await.0, Exit::Ok);
     assert_eq!(image(&scene.cluster, ""), SMALL);
-    assert_eq!(
-        scene.minfs(&["diff", local(&root), "/"]).await,
-        (Exit::Ok, String::new())
-    );
+    assert_same(&scene, local(&root), "/").await;
 }
 
 #[tokio::test]
@@ -135,10 +129,7 @@ async fn unsupported_entries_are_skipped_and_counted() {
         "skipped 1 symlinks, 1 special files, 1 names not UTF-8"
     );
 
-    assert_eq!(
-        scene.minfs(&["diff", local(&root), "/m"]).await,
-        (Exit::Ok, String::new())
-    );
+    assert_same(&scene, local(&root), "/m").await;
     scene.cluster.put("/m/link", Kind::File);
     assert_eq!(
         scene.minfs(&["diff", local(&root), "/m"]).await,
@@ -160,10 +151,12 @@ async fn deep_and_wide_trees_are_mirrored() {
     let (exit, printed) = scene.minfs(&["mirror", local(&root), "/m"]).await;
     assert_eq!(exit, Exit::Ok, "{printed}");
     assert_eq!(image(&scene.cluster, "/m").len(), 60 + 1 + 1 + 3000);
-    assert_eq!(
-        scene.minfs(&["diff", local(&root), "/m"]).await,
-        (Exit::Ok, String::new())
-    );
+    assert_same(&scene, local(&root), "/m").await;
     let (_, printed) = scene.minfs(&["ls", "-R", "/m"]).await;
     assert_eq!(lines(&printed).len(), 3062);
+}
+
+async fn assert_same(scene: &TestEnv, local: &str, remote: &str) {
+    let compared = scene.minfs(&["diff", local, remote]).await;
+    assert_eq!(compared, (Exit::Ok, String::new()));
 }

@@ -21,7 +21,7 @@ use crate::channels::Channels;
 use crate::convert::ToProto;
 use crate::identity::ClusterId;
 use crate::network::Network;
-use crate::types::{LogId, Node, TypeConfig, Vote};
+use crate::types::{LogId, TypeConfig, Vote};
 
 fn stamped<T>(message: T, cluster: &str, from: &str, target: &str) -> Request<T> {
     let mut request = Request::new(message);
@@ -135,11 +135,7 @@ async fn a_peer_that_does_not_respond_is_an_error() {
     let mine = TestNode::start("meta-1", Some(ClusterId::random())).await;
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap(); // accepts connections and sends nothing
     let raft_addr = silent.local_addr().unwrap().to_string();
-    let node = Node {
-        name: "silent".into(),
-        raft_addr,
-        ..Node::default()
-    };
+    let node = super::node_at("silent", raft_addr);
     let mut network = Network::new(mine.identity.clone(), Channels::default());
     let mut peer = network.new_heartbeat_client(77, &node).await;
     let option = RPCOption::new(Duration::from_millis(100));

@@ -31,11 +31,7 @@ impl PeerAddress {
     }
 
     fn node(&self) -> Node {
-        Node {
-            name: PEER.into(),
-            raft_addr: self.address.clone(),
-            ..Node::default()
-        }
+        super::node_at(PEER, self.address.clone())
     }
 
     async fn connected(&self) -> TcpStream {

@@ -82,11 +82,7 @@ impl TestNode {
 
         let listener = TcpListener::bind(addr).await.unwrap();
         let raft_addr = listener.local_addr().unwrap().to_string();
-        let node = Node {
-            name: name.to_owned(),
-            raft_addr,
-            ..Node::default()
-        };
+        let node = super::node_at(name, raft_addr);
         let (space, watched) = watch::channel(SpaceStatus::with(u64::MAX, 0));
         let snapshots = snapshot_dir(dir.path());
         let server = RaftServer::new(raft.clone(), identity.clone(), &snapshots, watched).unwrap();

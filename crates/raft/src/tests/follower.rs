@@ -34,11 +34,7 @@ pub async fn serve(name: &str, follower: impl FakeFollower) -> Node {
     let grpc = Grpc::new(minfs_security::Tls::off(), routes, limits);
     let port = Port::new("raft", listener, 100, &Default::default());
     tokio::spawn(port.serve(grpc, Box::pin(std::future::pending())));
-    Node {
-        name: name.to_owned(),
-        raft_addr,
-        ..Node::default()
-    }
+    super::node_at(name, raft_addr)
 }
 
 struct Service(Box<dyn FakeFollower>);

@@ -18,7 +18,15 @@ mod stopping;
 
 use bytes::Bytes;
 
-use super::types::{Batch, Entry, EntryPayload, LeaderId, LogId};
+use super::types::{Batch, Entry, EntryPayload, LeaderId, LogId, Node};
+
+fn node_at(name: &str, raft_addr: String) -> Node {
+    Node {
+        name: name.to_owned(),
+        raft_addr,
+        ..Node::default()
+    }
+}
 
 fn log_id(term: u64, node: u64, index: u64) -> LogId {
     LogId {

@@ -457,13 +457,7 @@ impl World {
             .copies
             .into_iter()
             .chain(plan.conversions.into_values().flatten());
-        let repairs = copies.map(|it| Repair {
-            block: it.block,
-            to: it.to,
-            from: it.from,
-            bytes: it.bytes,
-            is_relocation: false,
-        });
+        let repairs = copies.map(repair_of);
         let surplus = plan.surplus.iter().filter(|_| !is_void);
         let (surplus, live) = (
             Vec::from_iter(surplus.map(|&Replica { server, block }| Removal { server, block })),

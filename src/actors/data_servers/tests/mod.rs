@@ -163,6 +163,16 @@ impl Harness {
     }
 }
 
+fn repair_of(copy: minfs_state::domain::upkeep::fsck::Copy) -> Repair {
+    Repair {
+        block: copy.block,
+        to: copy.to,
+        from: copy.from,
+        bytes: copy.bytes,
+        is_relocation: false,
+    }
+}
+
 fn departure(id: &str, connection: Option<u64>) -> DataServerLeft {
     DataServerLeft {
         id: id.to_owned(),

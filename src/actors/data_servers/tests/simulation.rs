@@ -396,16 +396,9 @@ impl World {
         let Some((plan, is_void)) = self.planned.take() else {
             return;
         };
-        let repair = |copy: minfs_state::domain::upkeep::fsck::Copy| Repair {
-            block: copy.block,
-            to: copy.to,
-            from: copy.from,
-            bytes: copy.bytes,
-            is_relocation: false,
-        };
         let (surplus, live) = (removals(&plan.surplus, !is_void), self.live());
         self.view.orders.await_keepers(&surplus, &plan.keepers, self.now);
-        let repairs = plan.copies.into_iter().map(repair).collect();
+        let repairs = plan.copies.into_iter().map(repair_of).collect();
         self.view.orders.repair(repairs, surplus, &live, self.now);
     }
 

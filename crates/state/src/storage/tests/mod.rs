@@ -202,19 +202,30 @@ fn chmod(raw: &str, mode: u32) -> Op {
     })
 }
 
-fn set_quota(raw: &str, bytes: Option<u64>, files: Option<u64>) -> Op {
+fn rules(raw: &str, quota: Option<Quota>, keeps_versions: Option<bool>) -> Op {
+    let target = target(raw);
     Op::Client(ClientOp::SetRules {
-        target: target(raw),
-        quota: Some(Quota { bytes, files }),
-        keeps_versions: None,
+        target,
+        quota,
+        keeps_versions,
     })
 }
 
+fn set_quota(raw: &str, bytes: Option<u64>, files: Option<u64>) -> Op {
+    rules(raw, Some(Quota { bytes, files }), None)
+}
+
 fn keep_versions(raw: &str, keeps: bool) -> Op {
-    Op::Client(ClientOp::SetRules {
-        target: target(raw),
-        quota: None,
-        keeps_versions: Some(keeps),
+    rules(raw, None, Some(keeps))
+}
+
+fn delete_version(key: &str, id: &str, expired: bool) -> Op {
+    Op::Client(ClientOp::DeleteVersion {
+        bucket: target("/b"),
+        key: key.to_owned(),
+        id: id.to_owned(),
+        expired,
+        bypass_governance: false,
     })
 }
 

@@ -46,31 +46,12 @@ fn of_size(raw: &str, size: usize) -> Op {
     put(raw, &b"12345678"[..size], &[1, 2])
 }
 
-fn rules(raw: &str, quota: Option<Quota>, keeps_versions: Option<bool>) -> Op {
-    let target = target(raw);
-    Op::Client(ClientOp::SetRules {
-        target,
-        quota,
-        keeps_versions,
-    })
-}
-
 fn delete_object(key: &str) -> Op {
     Op::Client(ClientOp::DeleteObject {
         bucket: target("/b"),
         key: key.to_owned(),
         condition: Condition::Any,
         imported: Vec::new(),
-    })
-}
-
-fn delete_version(key: &str, id: &str, expired: bool) -> Op {
-    Op::Client(ClientOp::DeleteVersion {
-        bucket: target("/b"),
-        key: key.to_owned(),
-        id: id.to_owned(),
-        expired,
-        bypass_governance: false,
     })
 }
 

@@ -498,13 +498,7 @@ fn a_clock_that_was_ahead_makes_no_default_retention_longer() {
         let mut rig = of_format(WITH_SAFE_UNDO);
         rig.lock("/b");
         apply(&mut rig.storage, &[at(365 * DAY_MS, text("/b/k", "1"))]);
-        let delete = ClientOp::DeleteVersion {
-            bucket: target("/b"),
-            key: "k".into(),
-            id: version_id(rig.entry("/b/k").since.0),
-            expired: false,
-            bypass_governance: false,
-        };
+        let delete = delete_version("k", &version_id(rig.entry("/b/k").since.0), false);
         let tenure = Some(Tenure {
             term: 1,
             ms: led_ms.unsigned_abs(),

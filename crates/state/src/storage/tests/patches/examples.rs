@@ -7,7 +7,7 @@ use super::super::limits::reclaim_all;
 use super::super::users::{assert_denied, with_users};
 use super::*;
 use crate::domain::formats::{WITH_CREATION_TIMES, WITH_MOUNTS};
-use crate::domain::state::{EntryKind, Quota};
+use crate::domain::state::EntryKind;
 
 #[test]
 fn a_hole_of_any_length_is_one_run() {
@@ -234,13 +234,7 @@ fn a_write_needs_the_right_to_write_its_file_and_to_read_what_it_shares() {
 #[test]
 fn a_full_quota_allows_overwrites_and_bounds_what_is_staged() {
     let mut mount = Mount::new(MIB);
-    let (bytes, files) = (Some(2 * MIB), None);
-    let rules = ClientOp::SetRules {
-        target: target("/"),
-        quota: Some(Quota { bytes, files }),
-        keeps_versions: None,
-    };
-    mount.apply(rules.into()).unwrap();
+    mount.apply(set_quota("/", Some(2 * MIB), None)).unwrap();
     mount.write(mount.cut("/f", 2 * MIB)).unwrap();
     let [first, second] = [(); 2].map(|()| mount.reserve("/f", 2 * MIB).unwrap());
     assert!(
