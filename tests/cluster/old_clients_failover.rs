@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use minfs_client::host_port;
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
-use minfs_proto::dfs::{CreateNodeRequest, FileType, GetLeaderRequest, GetNodeInfoRequest};
+use minfs_proto::dfs::{FileType, GetLeaderRequest, GetNodeInfoRequest};
 
 use crate::support::cluster::{Cluster, Setup, connect, turn};
 use crate::support::requests;

@@ -80,8 +80,7 @@ class Large(Case):
     def test_five_gigabytes(self):
         source = servers.local_tree({}) / "large"
         with open(source, "wb") as file:
-            for first in range(0, BYTES, MIB):
-                file.write(os.urandom(min(MIB, BYTES - first)))
+            file.writelines(os.urandom(min(MIB, BYTES - first)) for first in range(0, BYTES, MIB))
         self.servers.minfs("mkdir", self.dir)
         self.open(self.dir)
         began = time.monotonic()

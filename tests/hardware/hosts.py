@@ -6,6 +6,7 @@ Each test runs in a network and a mount namespace of its own, so it may use the 
 """
 
 import collections
+import contextlib
 import fcntl
 import os
 import select
@@ -158,18 +159,14 @@ def delay_line(ends, seconds):
         select.select(ends, [], [], max(0, waiting[0][0] - time.monotonic()) if waiting else None)
         due = time.monotonic() + seconds
         for end, other in (ends, ends[::-1]):
-            try:
+            with contextlib.suppress(BlockingIOError):
                 while True:
                     waiting.append((due, other, os.read(end, 2048)))
-            except BlockingIOError:
-                pass
         while waiting and waiting[0][0] <= time.monotonic():
             _, end, packet = waiting.popleft()
-            try:
+            # That end may not be up yet.
+            with contextlib.suppress(OSError):
                 os.write(end, packet)
-            except OSError:
-                # That end is not up yet.
-                pass
         time.sleep(0.001)
 
 
