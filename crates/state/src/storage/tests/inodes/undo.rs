@@ -505,7 +505,7 @@ fn a_clock_that_was_ahead_makes_no_default_retention_longer() {
         });
         let command = Command {
             tenure,
-            ..at(rig.now + led_ms, delete.into())
+            ..at(rig.now + led_ms, delete)
         };
         assert_eq!(apply(&mut rig.storage, &[command])[0].is_ok(), is_deleted);
     }
