@@ -275,10 +275,11 @@ class Restores(unittest.TestCase):
             site.put(f"/{name}/f", "secret")
         site.minfs("snapshot", "create", "then")
         site.minfs("mv", "/moved", "/trash")
-        site.minfs("rm", "-r", "/linked")
-        site.minfs("mkdir", "/moved", "/linked")
-        # Only the snapshot shows that the link has led to another directory.
-        for path, keeper in (("/moved/f", b"directory /moved:"), ("/link/f", b"snapshot then:")):
+        site.minfs("mkdir", "/moved", "/other")
+        site.minfs("ln", "-s", "moved", "/alias")
+        site.minfs("ln", "-sfn", "other", "/link")
+        # Only the snapshot shows that `/link` has led to another directory.
+        for path, keeper in (("/moved/f", b"directory /moved:"), ("/alias/f", b"directory /moved:"), ("/link/f", b"snapshot then:")):
             site.put(path, "new")
             erased = site.attempt("rm", "--forever", path)
             self.assertEqual((erased.returncode, keeper in erased.stderr), (5, True), erased)
@@ -287,10 +288,13 @@ class Restores(unittest.TestCase):
 
     def test_an_erasure_takes_a_deleted_name_for_no_pattern(self):
         site = self.start()
-        site.minfs("mkdir", "/run[1]", "/run1")
-        site.minfs("rm", "-r", "/run[1]")
-        site.minfs("rm", "-r", "--forever", "/run[1]")
-        self.assertEqual([site.attempt(*command).returncode for command in (("log", "/run[1]"), ("stat", "/run1"))], [3, 0])
+        site.minfs("mkdir", "/run1")
+        for spelling in ("/run[1]", r"/run\[1]"):
+            site.minfs("mkdir", "/run[1]")
+            site.minfs("rm", "-r", "/run[1]")
+            site.minfs("rm", "-r", "--forever", spelling)
+            site.minfs("rm", "-rf", "--forever", r"/run\[1]")
+            self.assertEqual([site.attempt(*command).returncode for command in (("log", "/run[1]"), ("stat", "/run1"))], [3, 0])
 
     def test_an_emptied_folder_keeps_its_quota(self):
         site = self.start("--bucket", "data")

@@ -10,7 +10,6 @@ use crate::shared::failure::{Exit, Failure};
 use crate::shared::glob;
 use crate::shared::output::{Output, join, name_of};
 use crate::shared::paths::{clean, target};
-use crate::shared::pattern::WILDCARDS;
 use crate::shared::remains::Remains;
 
 /// Create directories
@@ -116,9 +115,10 @@ impl Rm {
         let mut remains = Remains::default();
         let mut paths = Vec::new();
         for typed in &self.paths {
-            // A deleted name such as `run[1]` is no pattern, which would erase `run1` instead.
-            if self.forever && typed.contains(WILDCARDS) && remains.has_past(client, typed).await? {
-                paths.push(typed.clone());
+            if self.forever
+                && let Some(path) = remains.named_by(client, typed).await?
+            {
+                paths.push(path);
             } else {
                 paths.extend(glob::expand(client, std::slice::from_ref(typed)).await?);
             }

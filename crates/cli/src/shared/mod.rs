@@ -22,6 +22,7 @@ pub(crate) mod paths;
 pub(crate) mod pattern;
 pub(crate) mod profiles;
 pub(crate) mod progress;
+pub(crate) mod real_path;
 pub(crate) mod remains;
 pub(crate) mod size_change;
 pub(crate) mod stand_ins;

@@ -8,25 +8,34 @@ use minfs_client::proto::v1::Snapshot;
 use minfs_client::tree::former_directory;
 use minfs_client::{Client, Error, Moment, Node};
 
+use super::glob::unescaped;
 use super::paths::clean;
+use super::pattern::WILDCARDS;
+use super::real_path::RealPaths;
 
-/// For each directory's path, the snapshots in which another directory has that path.
 #[derive(Default)]
-pub(crate) struct Remains(HashMap<String, Vec<Snapshot>>);
+pub(crate) struct Remains {
+    real_paths: RealPaths,
+    /// For each directory's path, the snapshots in which another directory has that path.
+    snapshots: HashMap<String, Vec<Snapshot>>,
+}
 
 impl Remains {
     /// Names what keeps versions of the normalized `path` after an erasure.
     pub(crate) async fn keeper_of(&mut self, client: &Client, path: &str) -> Result<Option<String>, Error> {
-        if let Some(top) = former_directory(client, path).await? {
-            return Ok(Some(format!("an earlier directory {top}")));
+        let real = visible(self.real_paths.of(client, path, false).await)?.filter(|real| real != path);
+        for path in std::iter::once(path).chain(real.as_deref()) {
+            if let Some(top) = former_directory(client, path).await? {
+                return Ok(Some(format!("an earlier directory {top}")));
+            }
         }
         // The history does not list a deletion that has expired, even if a snapshot keeps the directory.
         let (parent, _) = path.rsplit_once('/').unwrap_or_default();
-        if !self.0.contains_key(parent) {
+        if !self.snapshots.contains_key(parent) {
             let snapshots = snapshots_with_another(client, &format!("{parent}/")).await?;
-            self.0.insert(parent.to_owned(), snapshots);
+            self.snapshots.insert(parent.to_owned(), snapshots);
         }
-        for Snapshot { name, at, .. } in &self.0[parent] {
+        for Snapshot { name, at, .. } in &self.snapshots[parent] {
             if visible(client.at(Moment::of_change(*at)).stat_link(path).await)?.is_some() {
                 return Ok(Some(format!("an earlier directory in the snapshot {name}")));
             }
@@ -34,11 +43,18 @@ impl Remains {
         Ok(None)
     }
 
-    /// Returns whether the history or a snapshot has `path`.
-    pub(crate) async fn has_past(&mut self, client: &Client, path: &str) -> Result<bool, Error> {
-        let path = clean(path)?;
-        let versions = visible(client.newest_versions(path.as_str(), 1).await)?;
-        Ok(versions.is_some() || self.keeper_of(client, &path).await?.is_some())
+    /// Returns the path that `typed` names in the history or a snapshot, although it looks like a pattern. The deleted
+    /// name `run[1]` must not erase `run1` instead. A user can also write it as `run\[1]`.
+    pub(crate) async fn named_by(&mut self, client: &Client, typed: &str) -> Result<Option<String>, Error> {
+        let spellings = std::iter::once(typed.to_owned()).chain(unescaped(typed));
+        for spelling in spellings.filter(|_| typed.contains(WILDCARDS)) {
+            let path = clean(&spelling)?;
+            let versions = visible(client.newest_versions(path.as_str(), 1).await)?;
+            if versions.is_some() || self.keeper_of(client, &path).await?.is_some() {
+                return Ok(Some(spelling));
+            }
+        }
+        Ok(None)
     }
 }
 

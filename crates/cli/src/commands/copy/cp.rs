@@ -8,7 +8,6 @@ use minfs_client::proto::refusals;
 use minfs_client::{Client, Error, Moment};
 
 use super::location::remote_path;
-use super::real_path::below;
 use super::{AtOnce, Copying, DestinationState, Existing, Location, PathArgument, Patterns, Report, Task};
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::local::Kind;
@@ -16,6 +15,7 @@ use crate::shared::moment::At;
 use crate::shared::output::{Output, printable};
 use crate::shared::paths::REMOTE;
 use crate::shared::progress::Progress;
+use crate::shared::real_path::below;
 use crate::shared::{content, glob};
 
 /// Copy files and directories to, from and inside the cluster

@@ -16,7 +16,6 @@
 //! - `inside` copies trees inside the cluster without moving data.
 //! - `attributes` updates the attributes of directories, and of files whose content is unchanged.
 //! - `location` and `found` give local entries and cluster entries a common form.
-//! - `real_path` resolves the symbolic links in cluster paths.
 //! - `local_tree` makes the system calls for local entries.
 //! - `report` collects and prints the result.
 
@@ -30,7 +29,6 @@ mod inside;
 mod local_tree;
 mod location;
 mod migrate;
-mod real_path;
 mod report;
 mod sync;
 #[cfg(test)]
@@ -52,13 +50,13 @@ use self::found::EntryInfo;
 pub(crate) use self::location::names_content;
 use self::location::{Location, PathArgument};
 pub(crate) use self::migrate::Migrate;
-use self::real_path::RealPaths;
 use self::report::{Done, Report};
 pub(crate) use self::sync::Sync;
 use crate::shared::content;
 use crate::shared::local::Kind;
 use crate::shared::options::Bandwidth;
 use crate::shared::progress::Progress;
+use crate::shared::real_path::RealPaths;
 
 /// The options that limit the concurrency and the bandwidth of a copy.
 #[derive(Debug, Clone, Copy, Args)]

@@ -43,7 +43,6 @@ use serde_json::json;
 
 use super::compare::{Comparison, Pair, SyncPlan};
 use super::local_tree::{self, blocking};
-use super::real_path::below;
 use super::{AtOnce, Copying, DestinationState, Existing, Location, PathArgument, Patterns, Report, Task};
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::local::Kind;
@@ -51,6 +50,7 @@ use crate::shared::moment::At;
 use crate::shared::output::{Output, counted, join, printable};
 use crate::shared::paths::REMOTE;
 use crate::shared::progress::Progress;
+use crate::shared::real_path::below;
 
 /// Make a directory equal to another one, and copy only what differs
 ///

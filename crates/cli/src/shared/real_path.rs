@@ -1,5 +1,5 @@
 //! Resolves the symbolic links in cluster paths, like `realpath`. A copy needs resolved paths to detect that one tree
-//! is inside another.
+//! is inside another, and an erasure to find the earlier directories above its path.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -7,14 +7,14 @@ use std::sync::{Mutex, PoisonError};
 use minfs_client::proto::refusals;
 use minfs_client::{Client, Error};
 
-use crate::shared::output::{join, parent_of};
+use super::output::{join, parent_of};
 
 /// The maximum number of symbolic links to follow in one path. The servers have the same limit.
 const MAX_LINKS: usize = 40;
 
 /// Resolves cluster paths, and caches each lookup, because many arguments share their parent directories.
 #[derive(Default)]
-pub(super) struct RealPaths {
+pub(crate) struct RealPaths {
     /// The link target of each path that was looked up, or an empty string if the path is not a link.
     links: Mutex<HashMap<String, String>>,
 }
@@ -22,7 +22,7 @@ pub(super) struct RealPaths {
 impl RealPaths {
     /// Returns the normalized `path` with its symbolic links resolved. The result need not exist. A link in the last
     /// component is resolved only if `follow` is set.
-    pub(super) async fn of(&self, client: &Client, path: &str, follow: bool) -> Result<String, Error> {
+    pub(crate) async fn of(&self, client: &Client, path: &str, follow: bool) -> Result<String, Error> {
         let parts = |path: &str| -> Vec<String> {
             let parts = path.rsplit('/').filter(|part| !part.is_empty() && *part != ".");
             parts.map(str::to_owned).collect()
@@ -83,7 +83,7 @@ impl RealPaths {
 
 /// Returns `path` relative to the directory `above`, or `None` if it is not below that directory. Both paths must be
 /// free of symbolic links.
-pub(super) fn below<'p>(path: &'p str, above: &str) -> Option<&'p str> {
+pub(crate) fn below<'p>(path: &'p str, above: &str) -> Option<&'p str> {
     let rest = path.strip_prefix(above.trim_end_matches('/'))?.strip_prefix('/');
     rest.filter(|rest| !rest.is_empty())
 }
