@@ -72,11 +72,7 @@ async fn a_follower_comes_back_through_a_snapshot() {
     assert_eq!(ours.inodes, theirs.inodes);
 
     // The follower's vote counts again: when the other follower is down, a write needs it.
-    let other = cluster
-        .others(leader)
-        .into_iter()
-        .find(|n| *n != follower)
-        .unwrap();
+    let other = cluster.others(leader)[1];
     cluster.kill(other);
     client.create("/with-it", Kind::File).await.unwrap();
     cluster.level().await;

@@ -57,11 +57,7 @@ async fn entries_missing_in_the_log_are_saved_in_a_snapshot_before_new_entries_a
     assert!(status.snapshot_index >= status.purged_index, "{status:?}");
 
     // The node's vote counts again, and it can restart again.
-    let other = cluster
-        .others(leader)
-        .into_iter()
-        .find(|n| *n != follower)
-        .unwrap();
+    let other = cluster.others(leader)[1];
     cluster.kill(other);
     client.create("/d/with-it", FileType::File).await.unwrap();
     cluster.kill(follower);

@@ -151,9 +151,8 @@ async fn a_data_server_is_safe_to_stop_while_others_have_its_blocks() {
 async fn with_two_replicas_a_stop_is_refused_only_while_it_would_harm() {
     let _turn = shared_turn();
     let cluster = Cluster::formed(Setup {
-        nodes: 1,
         cluster: "{ default_replication: 2, min_write_replicas: 2, heartbeat_timeout: 2s }",
-        ..Setup::default()
+        ..Setup::with_nodes(1)
     })
     .await;
     let mut data = DataServers::new(cluster.servers(), 3);

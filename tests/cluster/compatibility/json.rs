@@ -193,12 +193,11 @@ impl Script {
 
 async fn one_node() -> Cluster {
     let mut cluster = Cluster::new(Setup {
-        nodes: 1,
         // It is the name of a field in a backup's document.
         names: vec!["meta-1"],
         cluster: "{ default_replication: 2 }",
         scheduler: "{ fsck_interval: 200ms, gc_interval: 200ms }",
-        ..Setup::default()
+        ..Setup::with_nodes(1)
     });
     // Users get keys only if the cluster can encrypt them.
     let security = cluster.dir().join("security");

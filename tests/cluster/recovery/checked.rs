@@ -20,10 +20,9 @@ const SIZE: usize = 100_000;
 /// One MetaServer that gives no DataServer up while a test runs.
 fn patient_cluster() -> Cluster {
     let mut cluster = Cluster::new(Setup {
-        nodes: 1,
         cluster: "{ heartbeat_timeout: 5m, permanent_down_threshold: 10m, default_replication: 2 }",
         scheduler: "{ fsck_interval: 5m, gc_interval: 5m }",
-        ..Setup::default()
+        ..Setup::with_nodes(1)
     });
     cluster.bootstrap(0);
     cluster
@@ -194,9 +193,8 @@ async fn replica(addr: &str, block_id: u64) -> Option<Vec<u8>> {
 async fn deep_has_a_replica_replaced_that_a_checksum_or_the_operator_shows_wrong() {
     let _turn = shared_turn();
     let mut cluster = Cluster::new(Setup {
-        nodes: 1,
         scheduler: "{ fsck_interval: 1s }",
-        ..Setup::default()
+        ..Setup::with_nodes(1)
     });
     cluster.bootstrap(0);
     let (servers, mut data) = (cluster.servers(), DataServers::started(&cluster, 3).await);

@@ -77,11 +77,9 @@ async fn diff_names_missing_directories_with_their_content() {
     assert_eq!(document["differences"][4]["kind"], "only_remote");
     assert_eq!(document["compared"], 9);
 
-    let (exit, document) = scene.json(&["diff", local(&root), "/nothing"]).await;
-    assert_eq!(
-        (exit, &document["error"]["kind"]),
-        (Exit::NotFound, &"not_found".into())
-    );
+    scene
+        .fails(&["diff", local(&root), "/nothing"], Exit::NotFound, "not_found")
+        .await;
 }
 
 #[tokio::test]

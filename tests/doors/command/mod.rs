@@ -109,6 +109,14 @@ impl TestEnv {
         (exit, serde_json::from_str(&printed).expect("one JSON document"))
     }
 
+    /// Asserts that a command with `--json` fails with this exit code and kind of error, and with a message.
+    async fn fails(&self, arguments: &[&str], exit: Exit, kind: &str) {
+        let (code, document) = self.json(arguments).await;
+        let error = &document["error"];
+        assert_eq!((code, &error["kind"]), (exit, &kind.into()), "{arguments:?}");
+        assert!(error["message"].is_string(), "{arguments:?}");
+    }
+
     /// The content of a remote file.
     async fn cat(&self, path: &str) -> String {
         let (exit, printed) = self.minfs(&["cat", path]).await;

@@ -57,11 +57,8 @@ async fn a_wrecked_tree_is_seen_as_it_was_and_brought_back() {
     );
     at(&["restore", "/t/a"]).await;
     assert_eq!(scene.cat("/t/a").await, "t/a");
-    let (exit, document) = scene.json(&["restore", "--at", &then, "/t"]).await;
-    assert_eq!(
-        (exit, &document["error"]["kind"]),
-        (Exit::AlreadyExists, &"already_exists".into())
-    );
+    let refused = ["restore", "--at", &then, "/t"];
+    scene.fails(&refused, Exit::AlreadyExists, "already_exists").await;
     at(&["restore", "/t", "--to", "/u"]).await;
     assert_eq!(image(&scene.cluster, "/u"), image_of(&PATHS));
     assert_eq!(scene.cat("/u/b/c").await, "t/b/c");
@@ -166,11 +163,9 @@ async fn snapshots_name_moments() {
     let (_, printed) = scene.minfs(&["snapshot", "list"]).await;
     assert!(lines(&printed)[0].ends_with("Z before"), "{printed}");
     assert_eq!(scene.minfs(&["snapshot", "delete", "before"]).await.0, Exit::Ok);
-    let (exit, document) = scene.json(&["ls", "--at", "before", "/t"]).await;
-    assert_eq!(
-        (exit, &document["error"]["kind"]),
-        (Exit::NotFound, &"not_found".into())
-    );
+    scene
+        .fails(&["ls", "--at", "before", "/t"], Exit::NotFound, "not_found")
+        .await;
     assert_eq!(
         scene.minfs(&["ls", "--at", "2999-01-01T00:00", "/"]).await.0,
         Exit::Usage

@@ -153,13 +153,7 @@ async fn every_error_has_its_exit_code_and_kind() {
         (&["--server", "nonsense", "ls"], Exit::Usage, "usage"),
         (&["--server", "a:1", "--etcd", "b:2", "ls"], Exit::Usage, "usage"),
     ] {
-        let (code, document) = scene.json(arguments).await;
-        assert_eq!(
-            (code, document["error"]["kind"].as_str()),
-            (exit, Some(kind)),
-            "{arguments:?}"
-        );
-        assert!(document["error"]["message"].is_string());
+        scene.fails(arguments, exit, kind).await;
         let (code, printed) = scene.minfs(arguments).await;
         assert_eq!(
             (code, printed.as_str()),

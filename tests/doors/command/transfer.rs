@@ -74,11 +74,8 @@ async fn an_existing_file_is_replaced_except_with_no_clobber() {
     let scene = TestEnv::new();
     let (old, new) = (scene.write("old", "old"), scene.write("new", ""));
     scene.minfs(&["put", &old, "/f"]).await;
-    let (exit, document) = scene.json(&["put", "--no-clobber", &new, "/f"]).await;
-    assert_eq!(
-        (exit, &document["error"]["kind"]),
-        (Exit::AlreadyExists, &"already_exists".into())
-    );
+    let refused = ["put", "--no-clobber", &new, "/f"];
+    scene.fails(&refused, Exit::AlreadyExists, "already_exists").await;
     assert_eq!(scene.cat("/f").await, "old");
     assert_eq!(scene.minfs(&["put", &new, "/f"]).await.0, Exit::Ok);
     assert_eq!(scene.cat("/f").await, "");
@@ -111,12 +108,7 @@ async fn every_failure_has_its_exit_code_and_leaves_no_file() {
         (&["get", "/f", "/no/such/directory/f"], Exit::LocalIo, "local_io"),
         (&["get", "/f", "/dev/full"], Exit::LocalIo, "local_io"),
     ] {
-        let (code, document) = scene.json(arguments).await;
-        assert_eq!(
-            (code, document["error"]["kind"].as_str()),
-            (exit, Some(kind)),
-            "{arguments:?}"
-        );
+        scene.fails(arguments, exit, kind).await;
     }
     assert_eq!(scene.minfs(&["cat", "/x"]).await, (Exit::NotFound, String::new()));
     assert_eq!((scene.names(), scene.read("big").len()), (there, 5000));
