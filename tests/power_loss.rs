@@ -67,8 +67,7 @@ async fn a_failed_flush_leaves_no_hole_in_the_log() {
             .create_node(CreateNodeRequest { path, r#type })
             .await
     };
-    cluster.bootstrap(0);
-    cluster.complete().await;
+    cluster.form().await;
     create(&cluster, DIRECTORY).await.unwrap();
 
     preload.machines[0].fail(Failure::Flush);

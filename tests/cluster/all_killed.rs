@@ -38,13 +38,9 @@ async fn no_acknowledged_change_is_lost_when_all_nodes_are_killed() {
     for round in 0..2 {
         let load = Load::start(&cluster, &format!("/load-{round}"), &cluster.all(), 4).await;
         load.goes_on_through(&cluster.all(), 30).await;
-        for n in cluster.all() {
-            cluster.kill(n);
-        }
+        cluster.kill_each(cluster.all());
         let done = load.stop().await;
-        for n in cluster.all() {
-            cluster.start(n);
-        }
+        cluster.start_each(cluster.all());
         cluster.complete().await;
 
         done.is_seen_through(&cluster, &cluster.all()).await;

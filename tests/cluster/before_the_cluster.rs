@@ -80,9 +80,7 @@ async fn no_command_takes_it_for_an_empty_tree() {
         let identity = File::open(cluster.data_dir(n).join("raft/identity")).unwrap();
         identity.set_modified(SystemTime::now()).unwrap();
     }
-    for n in cluster.all() {
-        cluster.start(n);
-    }
+    cluster.start_each(cluster.all());
     cluster.complete().await;
     assert_eq!(done(&servers, &["ls", "--at", &with_first, "/"]), "first\n");
     assert_eq!(done(&servers, &["ls", "--at", &empty_again, "/"]), "");

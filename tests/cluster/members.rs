@@ -246,9 +246,7 @@ async fn all_nodes_move_at_the_same_time() {
         cluster.move_node(n, "127.0.0.4");
     }
     cluster.write_config("config.yaml", &cluster.all());
-    for n in cluster.all() {
-        cluster.start(n);
-    }
+    cluster.start_each(cluster.all());
     cluster.level().await;
     let client = cluster.any_client().await;
     client.create("/after", FileType::File).await.unwrap();

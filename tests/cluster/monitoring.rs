@@ -63,9 +63,7 @@ async fn a_meta_server_is_ready_while_a_majority_is_there() {
     let index = cluster.answers(leader).await.applied_index.unwrap() as f64;
     assert!(metric(&all[leader], "minfs_raft_applied_index").await.unwrap() >= index);
 
-    for n in others {
-        cluster.kill(n);
-    }
+    cluster.kill_each(others);
     let why = readiness(&all[leader], 503).await;
     assert!(why.starts_with("not ready: no leader"), "{why}");
     assert_eq!(get(&all[leader], "/live").await.unwrap().0, 200);

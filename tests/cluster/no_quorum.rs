@@ -148,9 +148,7 @@ async fn left_alone(leader_is_left: bool) {
     );
     says_no_in_time(&cluster, left).await;
 
-    for n in rest {
-        cluster.start(n);
-    }
+    cluster.start_each(rest);
     cluster.complete().await;
     becomes(&cluster, left, ServingStatus::Serving).await;
     let client = cluster.client(left).await;

@@ -39,9 +39,7 @@ async fn a_normal_restart_logs_no_error_and_no_warning() {
     for n in cluster.all() {
         cluster.terminate(n).await;
     }
-    for n in cluster.all() {
-        cluster.start(n);
-    }
+    cluster.start_each(cluster.all());
     cluster.level().await;
     for n in cluster.all() {
         cluster.terminate(n).await;

@@ -471,9 +471,7 @@ impl Nemesis<'_> {
         let mut stopped = false;
         match (fault, node) {
             (Fault::KillAll | Fault::PowerLossAll, _) => {
-                for n in self.cluster.all() {
-                    self.cluster.start(n);
-                }
+                self.cluster.start_each(self.cluster.all());
             }
             (
                 Fault::KillLeader

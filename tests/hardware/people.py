@@ -126,6 +126,8 @@ def set_up_samba():
             disk(folder, "mode=755")
         for folder in ("/var/lib/samba/private", "/var/log/samba", "/run/samba"):
             os.makedirs(folder)
+        # A first look at the commands must not cost the passwords.
+        run("minfs samba")
     printed = run(guide("samba.md", "server", "minfs samba"))
     for command in re.findall("^  (.+)", printed, re.M):
         if command.startswith("systemctl"):

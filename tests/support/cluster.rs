@@ -237,9 +237,7 @@ impl Cluster {
     /// Starts all nodes, with `--bootstrap` for node 0. Waits until all are voters, and returns the leader.
     pub async fn form(&mut self) -> usize {
         self.bootstrap(0);
-        for n in 1..self.len() {
-            self.start(n);
-        }
+        self.start_each(1..self.len());
         self.complete().await
     }
 
@@ -466,6 +464,10 @@ impl Cluster {
         self.start_with(n, "config.yaml", &[]);
     }
 
+    pub fn start_each(&mut self, nodes: impl IntoIterator<Item = usize>) {
+        nodes.into_iter().for_each(|n| self.start(n));
+    }
+
     /// Starts a node's process with the configuration that it had last.
     pub fn start_again(&mut self, n: usize) {
         let config = self.nodes[n].config.clone();
@@ -515,6 +517,10 @@ impl Cluster {
     /// Sends SIGKILL and waits until the process has ended.
     pub fn kill(&mut self, n: usize) {
         self.nodes[n].process = None;
+    }
+
+    pub fn kill_each(&mut self, nodes: impl IntoIterator<Item = usize>) {
+        nodes.into_iter().for_each(|n| self.kill(n));
     }
 
     /// Sends SIGTERM, waits until the process has ended, and returns its exit status.

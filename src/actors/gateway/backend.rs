@@ -30,7 +30,7 @@ use super::rights::Rule;
 use super::scanner::Scanner;
 use super::settings::GatewaySettings;
 use super::slow::SlowRequests;
-use super::status::{Failure, status_of};
+use super::status::{Failure, for_old_clients, status_of};
 use crate::data_servers::messages::DataServerReports;
 
 /// The memory budget, in bytes, for all large answers that are being built or sent, and for large decoded requests. For
@@ -141,7 +141,7 @@ impl Backend {
         self.record(call, result.as_ref().err());
         result
             .map(|answer| self.with_corrections(Response::new(answer)))
-            .map_err(|failure| self.status(failure))
+            .map_err(|failure| self.status(failure, call.is_from_old_client))
     }
 
     /// Adds the cluster's clock corrections to the response's metadata. After a leader's clock was ahead, the client
@@ -165,7 +165,7 @@ impl Backend {
         self.record(call, result.as_ref().err());
         result
             .map(|answer| self.with_corrections(answer.into_response()))
-            .map_err(|failure| self.status(failure))
+            .map_err(|failure| self.status(failure, call.is_from_old_client))
     }
 
     /// Returns a reservation in the memory budget for large requests and answers. It starts at 0 bytes, and can grow.
@@ -188,16 +188,19 @@ impl Backend {
         Encoded::new(self.memory(call))
     }
 
-    /// Converts a failure into a gRPC status, and logs it if it is a storage error.
-    pub fn status(&self, failure: Failure) -> Status {
+    /// Converts a failure into a gRPC status, and logs it if it is a storage error. For an old client, the status names
+    /// the leader's port for old clients.
+    pub fn status(&self, failure: Failure, is_from_old_client: bool) -> Status {
         if let Failure::Storage(error) = &failure {
             log::error!("a read failed: {error}");
         }
         let leader = self.leadership.current().leader;
-        status_of(
-            failure,
-            leader.as_ref().map(|leader| leader.node.grpc_addr.as_str()),
-        )
+        let leader = leader.as_ref().map(|leader| leader.node.grpc_addr.as_str());
+        let status = status_of(failure, leader);
+        match is_from_old_client {
+            true => for_old_clients(status),
+            false => status,
+        }
     }
 
     /// Proposes a command, waits until it is applied, and writes its changes to the audit log.

@@ -460,7 +460,7 @@ impl Backend {
             .security
             .record
             .turned_away(&author, call, "", &failure);
-        self.status(failure)
+        self.status(failure, request.extensions().get::<FromOldClient>().is_some())
     }
 }
 

@@ -18,6 +18,7 @@ use minfs_proto::heartbeat::LACKS_SERVED_STATE;
 use minfs_proto::path::InvalidPath;
 use minfs_proto::{metadata, v1};
 use minfs_security::SecretsError;
+use minfs_security::old_clients::address_for_old_clients;
 use minfs_state::domain::command::{Outcome, Refusal, RefusalKind};
 use minfs_state::storage::StorageError;
 use tonic::metadata::MetadataValue;
@@ -203,6 +204,18 @@ pub(super) fn status_of(failure: Failure, leader: Option<&str>) -> Status {
         if let Some(Ok(value)) = address.map(MetadataValue::try_from) {
             status.metadata_mut().insert(metadata::LEADER, value);
         }
+    }
+    status
+}
+
+/// Replaces the leader's address in a status with the leader's address for old clients.
+pub(super) fn for_old_clients(mut status: Status) -> Status {
+    let leader = status.metadata().get(metadata::LEADER);
+    let leader = leader
+        .and_then(|leader| leader.to_str().ok())
+        .map(address_for_old_clients);
+    if let Some(Ok(leader)) = leader.map(MetadataValue::try_from) {
+        status.metadata_mut().insert(metadata::LEADER, leader);
     }
     status
 }

@@ -143,6 +143,8 @@ async fn a_secured_cluster_gets_lost_blocks_back_and_a_damaged_backup_names_its_
         0 < some && some < all && all == 3 * 3_050_000,
         "one of two bundles has {some} of {all} bytes"
     );
+    // The share counts bytes, so the smaller bundle is not enough.
+    assert!((0..8).all(|_| read("50%").as_u64() >= Some(all / 2)));
     operator.says(
         2,
         "such as 5%",

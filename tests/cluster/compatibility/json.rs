@@ -203,8 +203,7 @@ async fn one_node() -> Cluster {
     let security = cluster.dir().join("security");
     fs::create_dir(&security).unwrap();
     fs::write(security.join(Secrets::FILE), [7; 32]).unwrap();
-    cluster.bootstrap(0);
-    cluster.complete().await;
+    cluster.form().await;
     cluster
 }
 

@@ -233,9 +233,7 @@ fn refuses_what_would_harm(cluster: &mut Cluster, name: &str, dir: &Path, place:
         &restore(cluster, name, &elsewhere, place),
         "MetaServers with data answer: ",
     );
-    for n in cluster.all() {
-        cluster.kill(n);
-    }
+    cluster.kill_each(cluster.all());
     refused(&restore(cluster, name, dir, place), "has data of a MetaServer");
     for n in cluster.all() {
         cluster.wipe(n);

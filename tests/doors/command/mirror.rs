@@ -77,9 +77,8 @@ async fn diff_names_missing_directories_with_their_content() {
     assert_eq!(document["differences"][4]["kind"], "only_remote");
     assert_eq!(document["compared"], 9);
 
-    scene
-        .fails(&["diff", local(&root), "/nothing"], Exit::NotFound, "not_found")
-        .await;
+    let refused = ["diff", local(&root), "/nothing"];
+    scene.fails(&refused, Exit::NotFound, "not_found").await;
 }
 
 #[tokio::test]

@@ -163,9 +163,8 @@ async fn snapshots_name_moments() {
     let (_, printed) = scene.minfs(&["snapshot", "list"]).await;
     assert!(lines(&printed)[0].ends_with("Z before"), "{printed}");
     assert_eq!(scene.minfs(&["snapshot", "delete", "before"]).await.0, Exit::Ok);
-    scene
-        .fails(&["ls", "--at", "before", "/t"], Exit::NotFound, "not_found")
-        .await;
+    let refused = ["ls", "--at", "before", "/t"];
+    scene.fails(&refused, Exit::NotFound, "not_found").await;
     assert_eq!(
         scene.minfs(&["ls", "--at", "2999-01-01T00:00", "/"]).await.0,
         Exit::Usage

@@ -65,8 +65,8 @@ impl BackupLocation {
     }
 
     /// Verifies the metadata and the index of a backup with content, and the header and size of each bundle. Compares
-    /// the checksums in the index with those of the writers. Also reads a random fraction `share` (from 0 to 1) of the
-    /// bundles completely, and verifies the checksums of their blocks.
+    /// the checksums in the index with those of the writers. Also reads random bundles completely, until it has at least
+    /// the fraction `share` (from 0 to 1) of the bytes, and verifies the checksums of their blocks.
     ///
     /// # Errors
     /// Fails with the same errors as [`BackupLocation::verify`]. Damaged bundles are listed in the report instead of causing an
@@ -83,8 +83,17 @@ impl BackupLocation {
             let wrong = index.take_wrong(&wrong);
             let (mut bundles, lacking) = { index }.by_bundle(|_| true);
             bundles.shuffle(&mut rand::rng());
-            let unread =
-                bundles.split_off(((bundles.len() as f64 * share).ceil() as usize).min(bundles.len()));
+            // Bundles differ in size, so a share of their number could have almost none of the bytes.
+            let sizes = bundles
+                .iter()
+                .map(|(_, blocks)| blocks.iter().map(|block| block.length as f64).sum());
+            let mut left = share * sizes.clone().sum::<f64>();
+            let sampled = sizes.take_while(|size: &f64| {
+                let is_wanted = share > 0.0 && left >= 0.0;
+                left -= size;
+                is_wanted
+            });
+            let unread = bundles.split_off(sampled.count());
             bundles.sort_by(|a, b| a.0.cmp(&b.0));
             let take = |_| future::ok(()).boxed();
             let mut report = self

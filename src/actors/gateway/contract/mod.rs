@@ -53,7 +53,7 @@ impl MetaServerService for MetaService {
     ) -> Result<Response<GetNodeInfoResponse>, Status> {
         let (call, message) = self.0.accept(request);
         let answer = namespace::stat(&self.0, &call, message).await;
-        old_clients::encoded_answer(&self.0, &call, answer)
+        self.0.respond_encoded(&call, answer)
     }
 
     async fn list_directory(
@@ -71,7 +71,7 @@ impl MetaServerService for MetaService {
     ) -> Result<Response<GetBlockLocationsResponse>, Status> {
         let (call, message) = self.0.accept(request);
         let answer = blocks::locate_or_allocate(&self.0, &call, message).await;
-        old_clients::encoded_answer(&self.0, &call, answer)
+        self.0.respond_encoded(&call, answer)
     }
 
     async fn finalize_write(
@@ -87,7 +87,7 @@ impl MetaServerService for MetaService {
     ) -> Result<Response<GetReplicationInfoResponse>, Status> {
         let (call, message) = self.0.accept(request);
         let answer = replication::info(&self.0, &call, message).await;
-        old_clients::encoded_answer(&self.0, &call, answer)
+        self.0.respond_encoded(&call, answer)
     }
 
     async fn get_cluster_info(
@@ -95,10 +95,8 @@ impl MetaServerService for MetaService {
         request: Request<GetClusterInfoRequest>,
     ) -> Result<Response<GetClusterInfoResponse>, Status> {
         let (call, message) = self.0.accept(request);
-        let answer = self
-            .0
-            .respond(&call, cluster::info(&self.0, &call, message).await);
-        old_clients::answer(&self.0, &call, answer)
+        let answer = cluster::info(&self.0, &call, message).await;
+        old_clients::respond(&self.0, &call, answer)
     }
 
     async fn get_leader(
@@ -106,8 +104,8 @@ impl MetaServerService for MetaService {
         request: Request<GetLeaderRequest>,
     ) -> Result<Response<GetLeaderResponse>, Status> {
         let (call, _) = self.0.accept(request);
-        let answer = Ok(Response::new(cluster::get_leader(&self.0, &call).await));
-        old_clients::answer(&self.0, &call, answer)
+        let answer = cluster::get_leader(&self.0, &call).await;
+        old_clients::respond(&self.0, &call, Ok(answer))
     }
 
     async fn heartbeat(
@@ -115,10 +113,8 @@ impl MetaServerService for MetaService {
         request: Request<HeartbeatRequest>,
     ) -> Result<Response<HeartbeatResponse>, Status> {
         let (call, message) = self.0.accept(request);
-        let answer = self
-            .0
-            .respond(&call, heartbeats::receive(&self.0, &call, message).await);
-        old_clients::answer(&self.0, &call, answer)
+        let answer = heartbeats::receive(&self.0, &call, message).await;
+        old_clients::respond(&self.0, &call, answer)
     }
 
     /// Fails without reading the stream: some old clients send entries of another type.

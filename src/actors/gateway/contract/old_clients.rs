@@ -7,10 +7,8 @@ use minfs_proto::dfs::{
     GetBlockLocationsResponse, GetClusterInfoResponse, GetLeaderResponse, GetReplicationInfoResponse,
     HeartbeatResponse, MetaServerMsg,
 };
-use minfs_proto::metadata;
 use minfs_security::old_clients::{address_for_old_clients, port_for_old_clients};
 use prost::Message;
-use tonic::metadata::MetadataValue;
 use tonic::{Response, Status};
 
 use crate::gateway::backend::Backend;
@@ -25,38 +23,21 @@ pub(super) trait Addresses {
     fn translate(&mut self, old: &[String]);
 }
 
-/// Translates the addresses in `answer` if the call arrived on the port for old clients.
-pub(super) fn answer<T: Addresses>(
+/// Builds the response, and translates the addresses in it if the call arrived on the port for old clients.
+pub(super) fn respond<T: Addresses>(
     backend: &Backend,
     call: &Call,
-    answer: Result<Response<T>, Status>,
+    answer: Result<T, Failure>,
 ) -> Result<Response<T>, Status> {
-    match answer {
-        _ if !call.is_from_old_client => answer,
-        Ok(mut answer) => {
-            let old = old_locations(backend).map_err(|failure| backend.status(failure))?;
-            answer.get_mut().translate(&old);
-            Ok(answer)
-        }
-        Err(status) => Err(translated(status)),
-    }
+    let translated = answer.and_then(|answer| translated(backend, call, answer));
+    backend.respond(call, translated)
 }
 
-/// Builds the response from an encoded answer. Only an error status is translated here. A `Locator` or [`encode`] must
-/// already have translated the addresses in the answer itself.
-pub(super) fn encoded_answer<T: Message + Default>(
-    backend: &Backend,
-    call: &Call,
-    answer: Result<Encoded, Failure>,
-) -> Result<Response<T>, Status> {
-    let answer = backend.respond_encoded(call, answer);
-    answer.map_err(|status| {
-        if call.is_from_old_client {
-            translated(status)
-        } else {
-            status
-        }
-    })
+fn translated<T: Addresses>(backend: &Backend, call: &Call, mut answer: T) -> Result<T, Failure> {
+    if call.is_from_old_client {
+        answer.translate(&old_locations(backend)?);
+    }
+    Ok(answer)
 }
 
 /// Encodes the leader's answer to a forwarded request. Translates the addresses in it first if the call arrived on the
@@ -64,11 +45,9 @@ pub(super) fn encoded_answer<T: Message + Default>(
 pub(super) fn encode(
     backend: &Backend,
     call: &Call,
-    mut answer: impl Addresses + Message,
+    answer: impl Addresses + Message,
 ) -> Result<Encoded, Failure> {
-    if call.is_from_old_client {
-        answer.translate(&old_locations(backend)?);
-    }
+    let answer = translated(backend, call, answer)?;
     let mut encoded = backend.answer(call);
     encoded.merge(&answer)?;
     Ok(encoded)
@@ -78,18 +57,6 @@ pub(super) fn encode(
 pub(super) fn old_port(backend: &Backend, call: &Call) -> Option<Vec<String>> {
     let ids = || backend.settings.security.old_data_servers().to_vec();
     call.is_from_old_client.then(ids)
-}
-
-/// Translates the leader's address in the metadata of an error status.
-fn translated(mut status: Status) -> Status {
-    let leader = status.metadata().get(metadata::LEADER);
-    let leader = leader
-        .and_then(|leader| leader.to_str().ok())
-        .map(address_for_old_clients);
-    if let Some(Ok(leader)) = leader.map(MetadataValue::try_from) {
-        status.metadata_mut().insert(metadata::LEADER, leader);
-    }
-    status
 }
 
 fn translate_port(port: &mut i32) {

@@ -70,7 +70,7 @@ impl FileSystem for FileService {
         let _memory = self
             .0
             .reserve(&call, memory)
-            .map_err(|failure| self.0.status(failure))?;
+            .map_err(|failure| self.0.status(failure, call.is_from_old_client))?;
         self.0
             .respond(&call, changes::change(&self.0, &call, message).await)
     }
@@ -85,7 +85,7 @@ impl FileSystem for FileService {
         let _memory = self
             .0
             .reserve(&call, memory)
-            .map_err(|failure| self.0.status(failure))?;
+            .map_err(|failure| self.0.status(failure, call.is_from_old_client))?;
         self.0
             .respond(&call, sessions::change(&self.0, &call, message).await)
     }

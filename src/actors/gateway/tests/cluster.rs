@@ -3,6 +3,7 @@
 use minfs_proto::admin::{self, GetNodeStatusRequest};
 use minfs_proto::dfs::command::Action;
 use minfs_proto::ids::BlockId;
+use minfs_security::old_clients::OldClients;
 use minfs_state::domain::command::Refusal;
 use tonic::Request;
 
@@ -289,6 +290,20 @@ async fn a_forwarded_request_is_not_forwarded_again() {
     assert_eq!(refusal(follower.beat("ds-1", "h:1").await), expected);
     assert_eq!(refusal(follower.cluster_info().await), expected);
     assert_eq!(refusal(follower.replication("/").await), expected);
+}
+
+#[actix::test]
+async fn an_old_client_is_sent_to_the_leaders_port_for_old_clients() {
+    let old = OldClients {
+        networks: vec!["127.0.0.0/8".parse().unwrap()],
+        ..OldClients::default()
+    };
+    let rig = Rig::leading_with(|settings| settings.security.old_clients = Some(old)).await;
+    let refused = ProposeError::NotLeader(Some(leader("meta-9", "localhost:9099")));
+    rig.with(|neighbour, _| neighbour.on_propose = Script::Answer(Err(refused)))
+        .await;
+    let (_, message, named) = refusal(rig.create("/f", 2).await);
+    assert_eq!(named.as_deref(), Some("localhost:11099"), "{message}");
 }
 
 #[actix::test]

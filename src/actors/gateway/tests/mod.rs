@@ -563,9 +563,12 @@ impl Rig {
 
     /// A gateway that knows no leader yet.
     async fn start(name: &str, change: impl FnOnce(&mut GatewaySettings)) -> Rig {
-        let (listener, addr) = listener().await;
+        let ((listener, addr), (old_listener, old_addr)) = (listener().await, listener().await);
         let mut settings = settings(name, addr);
         change(&mut settings);
+        // If there is a port for old clients, the rig's client uses it.
+        let old = Some(old_listener).zip(settings.security.old_clients.clone());
+        let called = if old.is_some() { old_addr } else { addr };
         let neighbour = Neighbour::new();
         let reader = neighbour.reader();
         let neighbour = neighbour.start();
@@ -578,11 +581,11 @@ impl Rig {
                 ..neighbours(&neighbour, leadership.subscribe())
             },
             reader,
-            (listener, None),
+            (listener, old),
             Threads::none(),
             count_calls(),
         );
-        let endpoint = Endpoint::from_shared(format!("http://{addr}")).unwrap();
+        let endpoint = Endpoint::from_shared(format!("http://{called}")).unwrap();
         let channel = endpoint.connect().await.unwrap();
         Rig {
             addr,

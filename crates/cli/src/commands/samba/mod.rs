@@ -36,7 +36,7 @@ const ACCOUNTS: &str = "/etc/sysusers.d/minfs-samba.conf";
 /// or deleted a user.
 #[derive(Debug, Args)]
 pub(crate) struct Samba {
-    /// Write the files below this directory, for example to review them
+    /// Write the files below this directory. They contain valid tokens, whose keys stay until you delete them
     #[arg(long, value_name = "DIR", default_value = "/")]
     root: PathBuf,
     /// The users to add [default: all users that have a right, except admin]
@@ -97,8 +97,9 @@ impl Samba {
             .partition(|account| self.has_valid_token(account, &users));
         // The running mount of an ended user would pick up a new token, and serve whoever knows the old password.
         let mounted = fs::read_to_string(self.local("/proc/self/mounts")).unwrap_or_default();
+        let is_mounted = |name: &String| mounted.contains(&format!(" {MOUNTS}/{name} "));
         let mut ended = &wanted - &served;
-        ended.retain(|name| mounted.contains(&format!(" {MOUNTS}/{name} ")));
+        ended.retain(is_mounted);
         ended.extend(invalid.clone());
         let postponed = &wanted & &ended;
         let added = &(&wanted - &served) - &ended;
@@ -117,7 +118,9 @@ impl Samba {
             let removed = fs::remove_file(&file).and_then(|()| fs::remove_dir_all(secrets_of(&file)));
             removed.map_err(|error| local_failure(&file, error))?;
         }
-        let mut commands = next_commands(&served, &added, &ended);
+        // A user without a mount may lack a password, because nobody has run the commands of an earlier run.
+        let unmounted = served.iter().filter(|name| !is_mounted(name)).cloned().collect();
+        let mut commands = next_commands(&served, &unmounted, &ended);
         if !postponed.is_empty() {
             let names = Vec::from_iter(postponed.iter().map(|account| user_names[account].as_str()));
             commands.push(format!("minfs samba {}", names.join(" ")));
@@ -295,7 +298,7 @@ impl Samba {
 /// Returns the commands that put the written files into effect. The tokens of the users in `ended` had stopped working.
 fn next_commands(
     served: &BTreeSet<String>,
-    added: &BTreeSet<String>,
+    unmounted: &BTreeSet<String>,
     ended: &BTreeSet<String>,
 ) -> Vec<String> {
     let units =
@@ -315,6 +318,6 @@ fn next_commands(
         "restart"
     };
     commands.push(format!("systemctl {verb} smbd"));
-    commands.extend(added.iter().map(|name| format!("smbpasswd -a {name}")));
+    commands.extend(unmounted.iter().map(|name| format!("smbpasswd -a {name}")));
     commands
 }
