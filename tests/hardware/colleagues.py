@@ -72,7 +72,8 @@ def test_three_people_edit_undo_and_lose_a_laptop():
         smb("carl", "deltree projects/old")
         assert not works("minfs stat /projects/old")
 
-        assert "smbpasswd" not in set_up_samba()
+        run("smbpasswd -x emil")
+        assert "  smbpasswd" not in set_up_samba() and smb_works("emil", f"get {OFFER} got")
         run("minfs user delete carl")
         assert not smb_works("carl", f"get {OFFER} stolen")
         add_user("carl")

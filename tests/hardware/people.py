@@ -133,7 +133,7 @@ def set_up_samba():
         if command.startswith("systemctl"):
             systemctl(*command.split()[1:])
         else:
-            run(command, input=f"{PASSWORD}\n{PASSWORD}\n".encode(), start_new_session=True)
+            run(["sh", "-c", command], input=f"{PASSWORD}\n{PASSWORD}\n".encode(), start_new_session=True)
     return printed
 
 

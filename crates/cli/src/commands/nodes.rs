@@ -91,11 +91,11 @@ pub(crate) struct Rm {
     #[arg(short = 'n', long)]
     dry_run: bool,
     /// Delete permanently, including all earlier versions of this path in the history and in snapshots. This cannot be
-    /// undone. Versions under an earlier name of the file stay until you erase that path, too. It also works for paths
-    /// that are already deleted, if their directory exists, but wildcards match only existing paths. Write `\[`, `\*` or
-    /// `\?` if that character is part of the name. If the path once led into another directory that still has versions,
-    /// the command erases only those in the present directory, and fails. If the other directory still exists, erase the
-    /// file there. If it was deleted, delete the snapshots that have it, and let its history expire
+    /// undone. What a file or directory has under an earlier or later name stays until you erase that path, too. It also
+    /// works for deleted paths, if their directory exists, but wildcards match only existing paths. Write `\[`, `\*` or
+    /// `\?` if that character is part of the name. If the path's parent was once another directory that still has versions
+    /// of it, the command erases only those in the present parent, and fails. If the other directory still exists, erase
+    /// the file there. If it was deleted, delete the snapshots that have it, and let its history expire
     #[arg(long)]
     forever: bool,
     /// Absolute paths

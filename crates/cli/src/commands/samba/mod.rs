@@ -118,9 +118,7 @@ impl Samba {
             let removed = fs::remove_file(&file).and_then(|()| fs::remove_dir_all(secrets_of(&file)));
             removed.map_err(|error| local_failure(&file, error))?;
         }
-        // A user without a mount may lack a password, because nobody has run the commands of an earlier run.
-        let unmounted = served.iter().filter(|name| !is_mounted(name)).cloned().collect();
-        let mut commands = next_commands(&served, &unmounted, &ended);
+        let mut commands = next_commands(&served, &ended, is_mounted);
         if !postponed.is_empty() {
             let names = Vec::from_iter(postponed.iter().map(|account| user_names[account].as_str()));
             commands.push(format!("minfs samba {}", names.join(" ")));
@@ -272,10 +270,9 @@ impl Samba {
         )?;
         // To Samba, an empty list of valid users means everybody.
         let names = Vec::from_iter(users.iter().cloned()).join(" ");
-        let share = if users.is_empty() {
-            ""
-        } else {
-            include_str!("minfs.conf")
+        let share = match users.is_empty() {
+            true => "",
+            false => include_str!("minfs.conf"),
         };
         let mounts = Vec::from_iter(users.iter().map(|name| format!("{MOUNTS}/{name}"))).join(" ");
         self.write(
@@ -298,8 +295,8 @@ impl Samba {
 /// Returns the commands that put the written files into effect. The tokens of the users in `ended` had stopped working.
 fn next_commands(
     served: &BTreeSet<String>,
-    unmounted: &BTreeSet<String>,
     ended: &BTreeSet<String>,
+    is_mounted: impl Fn(&String) -> bool,
 ) -> Vec<String> {
     let units =
         |names: &BTreeSet<String>| String::from_iter(names.iter().map(|name| format!(" minfs-samba@{name}")));
@@ -312,12 +309,15 @@ fn next_commands(
     ]);
     commands.extend((!served.is_empty()).then(|| format!("systemctl enable --now{}", units(served))));
     // Only a restart ends the connections of a deleted user, and releases her open documents.
-    let verb = if ended.is_empty() {
-        "reload-or-restart"
-    } else {
-        "restart"
+    let verb = match ended.is_empty() {
+        true => "reload-or-restart",
+        false => "restart",
     };
     commands.push(format!("systemctl {verb} smbd"));
-    commands.extend(unmounted.iter().map(|name| format!("smbpasswd -a {name}")));
+    // Only Samba knows who has a password. A user whose mount has not started may have the one of a predecessor.
+    commands.extend(served.iter().map(|name| match is_mounted(name) {
+        true => format!("pdbedit -u {name} >/dev/null 2>&1 || smbpasswd -a {name}"),
+        false => format!("smbpasswd -a {name}"),
+    }));
     commands
 }
