@@ -1,7 +1,7 @@
 //! Checks that both systems flush: strace counts the flushes of every node while creates are acknowledged.
 //!
 //! `main` calls this after the rounds, or alone with `--verify-flush`. The strict test has one client, because then no
-//! two creates can share a flush: a majority of the nodes must flush at least as often as creates are acknowledged.
+//! two creates can share a flush: each acknowledged create needs flushes of its own on two of the three nodes.
 //! With many clients, one flush serves many creates, and every node must flush at least once. Tracing makes the
 //! servers slow, so these runs measure no performance.
 
@@ -89,10 +89,10 @@ impl Flushes {
             acknowledged,
             flushes,
         } = self;
-        let mut sorted = *flushes;
-        sorted.sort_unstable();
-        let unflushed = *clients == 1 && sorted[1] < *acknowledged;
-        if sorted[0] == 0 || unflushed {
+        // The two nodes that flush a create in time need not be the same for each create.
+        let useful: usize = flushes.iter().map(|count| count.min(acknowledged)).sum();
+        let unflushed = *clients == 1 && useful < 2 * acknowledged;
+        if flushes.contains(&0) || unflushed {
             return Err(format!(
                 "{}: {clients} clients got {acknowledged} creates acknowledged, but its nodes flushed {flushes:?} times",
                 kind.label()
