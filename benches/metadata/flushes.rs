@@ -1,7 +1,7 @@
 //! Checks that both systems flush: strace counts the flushes of every node while creates are acknowledged.
 //!
 //! `main` calls this after the rounds, or alone with `--verify-flush`. The strict test has one client, because then no
-//! two creates can share a flush: each acknowledged create needs flushes of its own on two of the three nodes.
+//! two creates can share a flush: the nodes together must flush at least twice for each acknowledged create.
 //! With many clients, one flush serves many creates, and every node must flush at least once. Tracing makes the
 //! servers slow, so these runs measure no performance.
 
@@ -89,7 +89,7 @@ impl Flushes {
             acknowledged,
             flushes,
         } = self;
-        // The two nodes that flush a create in time need not be the same for each create.
+        // Any node may fall behind and flush several creates at once, so the check adds up the flushes of all nodes.
         let useful: usize = flushes.iter().map(|count| count.min(acknowledged)).sum();
         let unflushed = *clients == 1 && useful < 2 * acknowledged;
         if flushes.contains(&0) || unflushed {
