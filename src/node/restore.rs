@@ -32,7 +32,7 @@
 //! less.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fmt, io};
@@ -41,7 +41,7 @@ use chrono::Utc;
 use futures::future::join_all;
 use minfs_backup::records::Records;
 use minfs_backup::{BackupLocation, Manifest};
-use minfs_daemon::durable;
+use minfs_daemon::durable::{self, DirectoryLock};
 use minfs_daemon::free_space::FreeSpace;
 use minfs_security::{Role, Tls};
 
@@ -148,7 +148,7 @@ pub(crate) const PLAIN_DISK: (AskedEncryption, &str) = (
 /// A MetaServer with an empty, locked data directory. It starts a cluster with metadata from a backup or a conversion.
 pub(crate) struct FirstNode {
     pub settings: NodeSettings,
-    _lock: File,
+    _lock: DirectoryLock,
 }
 
 impl Restoration {
@@ -407,7 +407,7 @@ impl FirstNode {
 }
 
 /// Locks the data directory of a node. Fails if it already contains data.
-fn lock_empty(settings: &NodeSettings) -> io::Result<File> {
+fn lock_empty(settings: &NodeSettings) -> io::Result<DirectoryLock> {
     let dir = &settings.data_dir;
     refuse_first_server(dir, &settings.config.database.dir)?;
     durable::create_dir_all(dir)?;

@@ -74,7 +74,7 @@ pub(super) struct Directory {
     pub at_rest: AtRest,
     /// Warnings about the directory's encryption key.
     pub warnings: Vec<String>,
-    lock: Option<File>,
+    lock: Option<durable::DirectoryLock>,
 }
 
 impl Directory {

@@ -258,8 +258,7 @@ async fn a_node_whose_log_write_fails_on_a_full_disk_stops_and_recovers() {
     cluster.start(full);
     disks[full].free();
     let done = load.stop().await;
-    cluster.complete().await;
-    cluster.level().await;
+    cluster.complete_and_level().await;
     done.is_seen_through(&cluster, &[full]).await;
 }
 

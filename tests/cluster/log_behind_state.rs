@@ -50,8 +50,7 @@ async fn entries_missing_in_the_log_are_saved_in_a_snapshot_before_new_entries_a
 
     cluster.start(follower);
     cluster.logged(follower, "taking a snapshot of the state").await;
-    cluster.complete().await;
-    cluster.level().await;
+    cluster.complete_and_level().await;
     assert_eq!(list(&cluster, follower, "/d").await.len(), created + 5);
     let status = cluster.answers(follower).await;
     assert!(status.snapshot_index >= status.purged_index, "{status:?}");

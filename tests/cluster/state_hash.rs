@@ -152,8 +152,7 @@ async fn a_node_whose_state_differs_stops_and_names_the_index_and_the_others_go_
     assert!(again.contains("REFUSED") && again.contains(&said), "{again}");
     cluster.wipe(odd);
     cluster.start(odd);
-    cluster.complete().await;
-    cluster.level().await;
+    cluster.complete_and_level().await;
     assert_verdicts(&cluster, 0, None);
     let seen = list(&cluster, odd, "/").await;
     assert!(
@@ -227,8 +226,7 @@ async fn damaged_files_are_detected_and_never_used() {
         cluster.start(damaged);
         let said = format!("the state in {} is damaged", file.display());
         cluster.logged(damaged, &said).await;
-        cluster.complete().await;
-        cluster.level().await;
+        cluster.complete_and_level().await;
         assert_verdicts(&cluster, 0, None);
         assert_eq!(list(&cluster, damaged, "/").await.len(), 61 + usize::from(clean));
     }
@@ -242,8 +240,7 @@ async fn damaged_files_are_detected_and_never_used() {
     let said = format!("{} is damaged: its records have the hash ", file.display());
     assert!(cluster.log(damaged).contains(&said));
     cluster.start(damaged);
-    cluster.complete().await;
-    cluster.level().await;
+    cluster.complete_and_level().await;
     assert_verdicts(&cluster, 0, None);
 
     // The snapshot is damaged. The node can get the data only from its peers.
@@ -323,8 +320,7 @@ async fn a_large_state_is_verified_while_it_is_served_unless_its_node_was_killed
     );
     let before = cluster.log(n).len();
     cluster.start(n);
-    cluster.complete().await;
-    cluster.level().await;
+    cluster.complete_and_level().await;
     assert!(said_since(&cluster, n, before).contains("rebuilding the state"));
     assert_verdicts(&cluster, 0, None);
 
@@ -334,8 +330,7 @@ async fn a_large_state_is_verified_while_it_is_served_unless_its_node_was_killed
     damage(&file, b"a-name-0017");
     let before = cluster.log(n).len();
     cluster.start(n);
-    cluster.complete().await;
-    cluster.level().await;
+    cluster.complete_and_level().await;
     let log = said_since(&cluster, n, before);
     let said = format!("the state in {} is damaged", file.display());
     assert!(

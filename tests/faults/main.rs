@@ -207,8 +207,7 @@ impl Run {
 
         let mut records = history.records();
         if findings.is_empty() {
-            cluster.complete().await;
-            cluster.level().await;
+            cluster.complete_and_level().await;
             let mut trees = Vec::new();
             for n in cluster.all() {
                 trees.push(aftermath::survey(&cluster, n, &ground, &history).await);

@@ -95,8 +95,7 @@ async fn invalid_requests_change_nothing_and_other_clients_are_served() {
         let logged = cluster.log(n).len() - logs[n];
         assert!(logged < MOST_LOG, "node {n} has logged {logged} bytes");
     }
-    cluster.complete().await;
-    cluster.level().await;
+    cluster.complete_and_level().await;
     assert_eq!(portraits(&cluster).await, before);
     fleet.stop().await;
 }

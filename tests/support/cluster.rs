@@ -825,6 +825,11 @@ impl Cluster {
         .await;
     }
 
+    pub async fn complete_and_level(&mut self) {
+        self.complete().await;
+        self.level().await;
+    }
+
     /// Waits until all running nodes have applied the log up to the leader's present index.
     pub async fn level(&mut self) {
         let leader = self.leader().await;

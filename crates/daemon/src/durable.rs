@@ -77,22 +77,43 @@ fn replace_with_mode(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     sync_dir(parent(path))
 }
 
-/// Locks a data directory for this process. The lock ends when the returned file is closed.
+/// A file lock that keeps other processes out of a directory, until it is dropped.
+#[derive(Debug)]
+pub struct DirectoryLock(File);
+
+impl DirectoryLock {
+    /// Locks `file`, without waiting.
+    ///
+    /// # Errors
+    /// Returns [`TryLockError::WouldBlock`] if the file is locked already.
+    pub fn take(file: File) -> Result<Self, TryLockError> {
+        file.try_lock().map(|()| DirectoryLock(file))
+    }
+}
+
+impl Drop for DirectoryLock {
+    fn drop(&mut self) {
+        // Closing the file would not release the lock while a newly forked child process still shares the descriptor.
+        let _ = self.0.unlock();
+    }
+}
+
+/// Locks a data directory for this process.
 ///
 /// # Errors
 /// Returns [`io::ErrorKind::WouldBlock`] if another process holds the lock; the message names that process's id. Also
 /// returns any other I/O error.
-pub fn lock_directory(dir: &Path) -> io::Result<File> {
+pub fn lock_directory(dir: &Path) -> io::Result<DirectoryLock> {
     let path = dir.join("lock");
     let at_path = |e| with_path(&path, &e);
-    let mut file = File::options()
+    let file = File::options()
         .create(true)
         .truncate(false)
         .write(true)
         .open(&path)
         .map_err(at_path)?;
-    match file.try_lock() {
-        Ok(()) => (),
+    let mut lock = match DirectoryLock::take(file) {
+        Ok(lock) => lock,
         Err(TryLockError::WouldBlock) => {
             let holder = fs::read_to_string(&path).unwrap_or_default();
             return Err(io::Error::new(
@@ -105,14 +126,13 @@ pub fn lock_directory(dir: &Path) -> io::Result<File> {
             ));
         }
         Err(TryLockError::Error(e)) => return Err(at_path(e)),
-    }
+    };
     // The process id is only for the operator. The lock does not depend on it.
-    let written = file
-        .set_len(0)
-        .and_then(|()| writeln!(file, "{}", std::process::id()));
+    let emptied = lock.0.set_len(0);
+    let written = emptied.and_then(|()| writeln!(lock.0, "{}", std::process::id()));
     match written {
         Err(e) if e.kind() != io::ErrorKind::StorageFull => Err(at_path(e)),
-        _ => Ok(file),
+        _ => Ok(lock),
     }
 }
 
@@ -148,5 +168,17 @@ fn parent(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_lock_ends_although_a_child_process_shares_its_descriptor() {
+        let dir = tempfile::tempdir().unwrap();
+        let lock = super::lock_directory(dir.path()).unwrap();
+        let _inherited = lock.0.try_clone().unwrap();
+        drop(lock);
+        assert!(super::lock_directory(dir.path()).is_ok());
     }
 }

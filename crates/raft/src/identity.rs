@@ -8,14 +8,14 @@
 //! recovery adds an epoch to the cluster id. Both are on disk before any other code uses them. Only one process uses
 //! the directory at a time.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::UNIX_EPOCH;
 use std::{fmt, io};
 
-use minfs_daemon::durable;
+use minfs_daemon::durable::{self, DirectoryLock};
 use minfs_state::encoding::OtherFormat;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -176,7 +176,7 @@ struct Inner {
     /// The cluster that has called this node as one of its members. It is kept only in memory; see
     /// [`Identity::member_of`].
     member_of: OnceLock<ClusterId>,
-    _lock: File,
+    _lock: DirectoryLock,
 }
 
 /// Restricts the permissions of a MetaServer's data directory, so that other OS accounts cannot access it.

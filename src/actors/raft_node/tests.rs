@@ -135,6 +135,12 @@ struct Fixture {
     state: TestState,
 }
 
+async fn leading() -> Fixture {
+    let mut fixture = fixture(ReadMode::Linearizable);
+    fixture.lead(1).await;
+    fixture
+}
+
 /// Pauses the clock: time passes only while the test and the actor both wait. So a busy machine lets no deadline pass early.
 fn fixture(reads: ReadMode) -> Fixture {
     tokio::time::pause();
@@ -270,8 +276,7 @@ async fn next<T>(messages: &mut mpsc::UnboundedReceiver<T>) -> T {
 
 #[actix::test]
 async fn a_leader_adds_its_time_to_a_command_and_returns_the_outcome() {
-    let mut fixture = fixture(ReadMode::Linearizable);
-    fixture.lead(1).await;
+    let mut fixture = leading().await;
     let answer = fixture.propose(create("/a"));
     let write = next(&mut fixture.writes).await;
     assert_eq!(paths(&write.commands), ["/a"]);
@@ -349,8 +354,7 @@ async fn without_a_leader_the_caller_gets_an_error_at_its_deadline_and_nothing_i
 
 #[actix::test]
 async fn the_outcome_is_unknown_if_a_log_entry_is_not_applied_in_time() {
-    let mut fixture = fixture(ReadMode::Linearizable);
-    fixture.lead(1).await;
+    let mut fixture = leading().await;
     let answer = fixture.propose(Propose {
         deadline: crate::now() + SHORT,
         ..create("/a")
@@ -361,8 +365,7 @@ async fn the_outcome_is_unknown_if_a_log_entry_is_not_applied_in_time() {
 
 #[actix::test]
 async fn a_discarded_log_entry_is_written_again_only_with_a_request_id() {
-    let mut fixture = fixture(ReadMode::Linearizable);
-    fixture.lead(1).await;
+    let mut fixture = leading().await;
     let id = RequestId::new(b"again").unwrap();
     let with_id = fixture.propose(Propose {
         request_id: Some(id.clone()),
@@ -390,8 +393,7 @@ async fn a_discarded_log_entry_is_written_again_only_with_a_request_id() {
 
 #[actix::test]
 async fn a_proposal_goes_to_the_new_leader_if_this_node_lost_leadership() {
-    let mut fixture = fixture(ReadMode::Linearizable);
-    fixture.lead(1).await;
+    let mut fixture = leading().await;
     let answer = fixture.propose(create("/a"));
     let write = next(&mut fixture.writes).await;
     write.result.send(Err(WriteError::NotLeader)).unwrap();
@@ -481,8 +483,7 @@ async fn a_forwarded_request_is_not_forwarded_again() {
 
 #[actix::test]
 async fn the_leader_plans_an_allocation_or_refuses_it() {
-    let mut fixture = fixture(ReadMode::Linearizable);
-    fixture.lead(1).await;
+    let mut fixture = leading().await;
     let refusal = Refusal::from(minfs_proto::refusals::too_few_healthy(1, 0));
     assert_eq!(
         fixture.propose(allocate("/a")).await,
@@ -501,8 +502,7 @@ async fn the_leader_plans_an_allocation_or_refuses_it() {
 /// A shared placement lets the client send the blocks of all these files in one call.
 #[actix::test]
 async fn the_small_files_of_a_request_go_to_the_same_data_servers() {
-    let mut fixture = fixture(ReadMode::Linearizable);
-    fixture.lead(1).await;
+    let mut fixture = leading().await;
     for n in 1..=5 {
         fixture.state.apply(testing::register_data_server(n)).unwrap();
     }
@@ -565,8 +565,7 @@ async fn content_is_taken_only_if_enough_data_servers_can_take_it() {
 
 #[actix::test]
 async fn a_command_that_some_member_cannot_read_is_refused() {
-    let mut fixture = fixture(ReadMode::Linearizable);
-    fixture.lead(1).await;
+    let mut fixture = leading().await;
     for (format, why) in [(OLDEST_FORMAT, "is starting"), (FORMAT - 1, "upgrade the others")] {
         fixture.format.send_replace(format);
         let new = UpkeepOp::RaiseFormat { format: FORMAT };
@@ -633,8 +632,7 @@ async fn requests_beyond_the_limit_are_rejected_at_once() {
 
 #[actix::test]
 async fn reads_that_arrive_during_a_round_share_the_next_one() {
-    let mut fixture = fixture(ReadMode::Linearizable);
-    fixture.lead(1).await;
+    let mut fixture = leading().await;
     let first = fixture.read(LONG);
     let round = fixture.rounds.recv().await.unwrap();
     let (second, third) = (fixture.read(LONG), fixture.read(LONG));
@@ -670,8 +668,7 @@ async fn a_read_waits_until_its_index_is_applied_here() {
 
 #[actix::test]
 async fn a_read_without_a_confirmation_fails_at_its_deadline() {
-    let mut fixture = fixture(ReadMode::Linearizable);
-    fixture.lead(1).await;
+    let mut fixture = leading().await;
     let read = fixture.read(Duration::from_millis(150));
     let round = fixture.rounds.recv().await.unwrap();
     round

@@ -123,8 +123,7 @@ async fn one_of_three_nodes_becomes_a_cluster_of_its_own() {
     until("it has stopped", EVENTUALLY, async || cluster.ended(a)).await;
     cluster.wipe(a);
     cluster.start(a);
-    cluster.complete().await;
-    cluster.level().await;
+    cluster.complete_and_level().await;
     cluster.kill(last);
     for n in 0..5 {
         assert_eq!(got(&servers, &format!("/kept-{n}")), file("kept", n));

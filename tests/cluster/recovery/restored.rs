@@ -184,8 +184,7 @@ async fn a_cluster_begins_anew_from_a_backup_with_every_file_whole() {
     // The others come with empty disks, and one of them takes over.
     cluster.start(1);
     cluster.start(2);
-    cluster.complete().await;
-    cluster.level().await;
+    cluster.complete_and_level().await;
     cluster.kill(0);
     whole();
 }

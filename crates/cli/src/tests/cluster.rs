@@ -122,8 +122,7 @@ async fn the_table_also_shows_a_dead_node() {
 
 #[tokio::test]
 async fn the_table_shows_a_node_that_accepts_no_writes() {
-    let cluster = Cluster::default();
-    let server = cluster.serve();
+    let (cluster, server) = Cluster::served();
     server.set_status(GetNodeStatusResponse {
         free_space: 20,
         writes_refused: "0.0 MiB free in /data".into(),
@@ -254,8 +253,7 @@ async fn verify_compares_the_states_of_all_nodes() {
 
 #[tokio::test]
 async fn data_servers_that_wait_for_an_operator_are_shown_with_the_command() {
-    let cluster = Cluster::default();
-    let server = cluster.serve();
+    let (cluster, server) = Cluster::served();
     server.set_status(status(1, Role::Leader, &[member(1, &server.addr)]));
     cluster.state().leader = Some(meta(&server.addr));
     cluster.state().upkeep = GetUpkeepResponse {
@@ -294,8 +292,7 @@ async fn data_servers_that_wait_for_an_operator_are_shown_with_the_command() {
 
 #[tokio::test]
 async fn a_cluster_that_everybody_may_change_says_so() {
-    let cluster = Cluster::default();
-    let server = cluster.serve();
+    let (cluster, server) = Cluster::served();
     for open in [false, true] {
         server.set_status(GetNodeStatusResponse {
             open,

@@ -13,8 +13,7 @@ fn texts(texts: &[&str]) -> Vec<String> {
 
 /// Two pages: a file with a missing block, and one with a damaged replica.
 fn damaged_cluster() -> (Cluster, Server) {
-    let cluster = Cluster::default();
-    let server = cluster.serve();
+    let (cluster, server) = Cluster::served();
     let problem = |path: &str, state: FileState, block: BlockProblem| FileProblem {
         scheme: String::new(),
         path: path.into(),
@@ -175,8 +174,7 @@ async fn the_json_output_has_the_same_content() {
 
 #[tokio::test]
 async fn a_healthy_tree_exits_with_0_and_a_missing_one_with_3() {
-    let cluster = Cluster::default();
-    let server = cluster.serve();
+    let (cluster, server) = Cluster::served();
     assert_eq!(minfs(&server, &["fsck", "/x"]).await.0, Exit::NotFound);
     let counts = FileCounts {
         files: 1,
@@ -222,8 +220,7 @@ async fn allow_mass_delete_reports_the_number_of_deletes() {
 
 #[tokio::test]
 async fn replicas_prints_a_table_and_the_blocks_on_request() {
-    let cluster = Cluster::default();
-    let server = cluster.serve();
+    let (cluster, server) = Cluster::served();
     let file = |path: &str, locations: &[&str], status: &str| ReplicationStatus {
         path: path.into(),
         inode: 2,

@@ -51,8 +51,7 @@ async fn the_list_says_who_votes_and_who_answers() {
 
 #[tokio::test]
 async fn a_new_node_is_named_by_its_address_for_clients() {
-    let cluster = Cluster::default();
-    let server = cluster.serve();
+    let (cluster, server) = Cluster::served();
     server.set_status(leader(&server, Member::default()));
     let (exit, printed) = minfs(&server, &["node", "replace", "meta-9", &server.addr]).await;
     assert_eq!(
@@ -68,8 +67,7 @@ async fn a_new_node_is_named_by_its_address_for_clients() {
 
 #[tokio::test]
 async fn the_exit_code_says_whether_a_node_can_be_stopped() {
-    let cluster = Cluster::default();
-    let server = cluster.serve();
+    let (cluster, server) = Cluster::served();
     let (exit, printed) = minfs(&server, &["node", "safe-to-stop", "ds-1"]).await;
     assert_eq!((exit, printed.as_str()), (Exit::Ok, "ds-1 can be stopped\n"));
     cluster.state().stop = CheckStopResponse {
@@ -83,8 +81,7 @@ async fn the_exit_code_says_whether_a_node_can_be_stopped() {
 
 #[tokio::test]
 async fn data_servers_are_drained_stopped_and_forgotten() {
-    let cluster = Cluster::default();
-    let server = cluster.serve();
+    let (cluster, server) = Cluster::served();
     cluster.state().upkeep.data_servers = vec![DataServerUpkeep {
         id: "ds-1".into(),
         addr: "h:1".into(),

@@ -14,8 +14,7 @@ async fn a_mirror_sends_many_requests_at_once() {
     for i in 0..32 {
         root.path().write(&format!("f{i}"), "content is not copied");
     }
-    let cluster = Cluster::default();
-    let server = cluster.serve();
+    let (cluster, server) = Cluster::served();
     server.gate("/m/f", 16);
     let (exit, _) = minfs(&server, &["mirror", "-j", "16", local(&root), "/m"]).await;
     assert_eq!((exit, cluster.paths().len()), (Exit::Ok, 1 + 32));

@@ -153,8 +153,7 @@ fn the_argument_definition_is_valid_and_help_lists_the_exit_codes() {
 
 #[tokio::test]
 async fn a_closed_pipe_is_not_an_error() {
-    let cluster = Cluster::default();
-    let server = cluster.serve();
+    let (cluster, server) = Cluster::served();
     for directory in 0..50 {
         cluster.put(&format!("/{directory:02}"), Kind::Directory);
         for file in 0..50 {
@@ -176,8 +175,7 @@ async fn a_closed_pipe_is_not_an_error() {
 
 #[tokio::test]
 async fn directories_are_listed_in_parallel() {
-    let cluster = Cluster::default();
-    let server = cluster.serve();
+    let (cluster, server) = Cluster::served();
     cluster.put("/t", Kind::Directory);
     for i in 0..8 {
         cluster.put(&format!("/t/{i}"), Kind::Directory);

@@ -74,6 +74,12 @@ impl Cluster {
         Server::start(self.clone())
     }
 
+    /// Returns an empty cluster, and a mock MetaServer that serves it.
+    pub fn served() -> (Self, Server) {
+        let cluster = Self::default();
+        (cluster.clone(), cluster.serve())
+    }
+
     /// All paths except the root, in byte order.
     pub fn paths(&self) -> Vec<String> {
         self.state().entries.keys().skip(1).cloned().collect()

@@ -20,7 +20,7 @@ use super::directory::{
 };
 use super::key::Keys;
 use super::{Error, Result, fscrypt};
-use crate::durable::{self, with_path};
+use crate::durable::{self, DirectoryLock, with_path};
 use crate::free_space::{FreeSpace, NEEDED_INODES};
 
 /// The name of the file in the destination's `lock/` directory that contains the path of the source directory.
@@ -53,15 +53,14 @@ fn takes_no_write(error: &io::Error) -> bool {
 
 /// Locks `dir`, so that no server can start in it. Returns `None` if the lock file is missing and the disk does not
 /// allow creating it; then no server can be running there.
-fn lock(dir: &Path) -> io::Result<Option<File>> {
+fn lock(dir: &Path) -> io::Result<Option<DirectoryLock>> {
     match durable::lock_directory(dir) {
-        Err(error) if takes_no_write(&error) => match File::open(dir.join(LOCK)) {
-            Ok(file) if file.try_lock().is_err() => {
-                let why = format!("data directory {} is in use", dir.display());
-                Err(io::Error::new(ErrorKind::WouldBlock, why))
-            }
-            file => Ok(file.ok()),
-        },
+        Err(error) if takes_no_write(&error) => {
+            let taken = File::open(dir.join(LOCK)).ok().map(DirectoryLock::take);
+            let why = format!("data directory {} is in use", dir.display());
+            let in_use = |_| io::Error::new(ErrorKind::WouldBlock, why);
+            taken.transpose().map_err(in_use)
+        }
         locked => locked.map(Some),
     }
 }

@@ -48,7 +48,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use minfs_daemon::durable;
+use minfs_daemon::durable::{self, DirectoryLock};
 use minfs_daemon::metrics::Durations;
 use minfs_proto::ids::BlockId;
 use tokio::sync::watch;
@@ -110,7 +110,7 @@ struct Inner {
     slow: minfs_daemon::slow_disk::SlowDisk,
     closed: AtomicBool,
     /// The lock on the directory, held while the store is open.
-    process_lock: Mutex<Option<File>>,
+    process_lock: Mutex<Option<DirectoryLock>>,
 }
 
 impl BlockStore {
@@ -137,8 +137,7 @@ impl BlockStore {
         let (process_lock, read_only) = match prepare(dir, &layout) {
             Ok(lock) => (lock, None),
             Err(e) if e.kind() == io::ErrorKind::ReadOnlyFilesystem && layout.blocks.is_dir() => {
-                let lock = File::open(dir.join("lock"))?;
-                lock.try_lock()
+                let lock = DirectoryLock::take(File::open(dir.join("lock"))?)
                     .map_err(|_| io::Error::other(format!("data directory {} is in use", dir.display())))?;
                 (lock, Some(e))
             }
@@ -364,7 +363,7 @@ impl Inner {
 }
 
 /// Creates and locks a data directory, and removes partial files.
-fn prepare(dir: &Path, layout: &Layout) -> io::Result<File> {
+fn prepare(dir: &Path, layout: &Layout) -> io::Result<DirectoryLock> {
     durable::create_dir_all(dir)?;
     let process_lock = durable::lock_directory(dir)?;
     minfs_daemon::private::close_data_directory(dir, &layout::ENTRIES);

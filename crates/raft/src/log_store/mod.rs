@@ -51,7 +51,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use futures::Stream;
-use minfs_daemon::durable;
+use minfs_daemon::durable::{self, DirectoryLock};
 use minfs_daemon::metrics::Durations;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{LogIdOptionExt, OptionalSend};
@@ -129,26 +129,6 @@ struct Inner {
     patience: Patience,
     /// This field comes last, so that the lock is released only after the writer thread has finished.
     _lock: DirectoryLock,
-}
-
-/// A file lock that keeps other processes from opening the same log.
-struct DirectoryLock(File);
-
-impl DirectoryLock {
-    fn take(dir: &Path) -> io::Result<Self> {
-        // The name must stay `LOCK`, because earlier releases reject any other extra file in this directory.
-        let file = File::create(dir.join("LOCK"))?;
-        file.try_lock().map_err(io::Error::other)?;
-        Ok(DirectoryLock(file))
-    }
-}
-
-impl Drop for DirectoryLock {
-    fn drop(&mut self) {
-        // Unlock explicitly. Closing the file would not release the lock while a newly forked child process still
-        // shares the descriptor.
-        let _ = self.0.unlock();
-    }
 }
 
 /// The in-memory index of the Raft log, together with the writer of its files.
@@ -270,7 +250,9 @@ impl LogStore {
     pub fn open(dir: &Path, limits: LogLimits) -> io::Result<Self> {
         let with_path = |e: io::Error| in_dir(dir, &e);
         durable::create_dir_all(dir)?;
-        let _lock = DirectoryLock::take(dir).map_err(with_path)?;
+        // The name must stay `LOCK`, because earlier releases reject any other extra file in this directory.
+        let file = File::create(dir.join("LOCK")).map_err(with_path)?;
+        let _lock = DirectoryLock::take(file).map_err(|e| with_path(io::Error::other(e)))?;
         let (dir, flushes) = (Arc::from(dir), Durations::default());
         let log = Mutex::new(Log::open(&dir, limits, flushes.clone()).map_err(with_path)?);
         Ok(LogStore {
