@@ -270,7 +270,7 @@ async fn a_client_in_use_finds_the_leader_by_itself() {
 
 #[tokio::test]
 async fn a_repeat_carries_the_same_id_and_gets_the_first_answer() {
-    let (cluster, server) = Cluster::served();
+    let server = Cluster::default().serve();
     server.fail_next([Fault::ExecutedButUnknown, Fault::Unavailable { leader: None }]);
     let client = client(&[&server.addr], Options::default()).await;
     client

@@ -136,7 +136,7 @@ struct Fixture {
 }
 
 async fn leading() -> Fixture {
-    let mut fixture = fixture(ReadMode::Linearizable);
+    let fixture = fixture(ReadMode::Linearizable);
     fixture.lead(1).await;
     fixture
 }

@@ -292,7 +292,7 @@ async fn data_servers_that_wait_for_an_operator_are_shown_with_the_command() {
 
 #[tokio::test]
 async fn a_cluster_that_everybody_may_change_says_so() {
-    let (cluster, server) = Cluster::served();
+    let server = Cluster::default().serve();
     for open in [false, true] {
         server.set_status(GetNodeStatusResponse {
             open,

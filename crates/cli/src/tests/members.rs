@@ -51,7 +51,7 @@ async fn the_list_says_who_votes_and_who_answers() {
 
 #[tokio::test]
 async fn a_new_node_is_named_by_its_address_for_clients() {
-    let (cluster, server) = Cluster::served();
+    let server = Cluster::default().serve();
     server.set_status(leader(&server, Member::default()));
     let (exit, printed) = minfs(&server, &["node", "replace", "meta-9", &server.addr]).await;
     assert_eq!(
