@@ -15,8 +15,7 @@ async fn a_follower_comes_back_through_a_snapshot() {
         reads: "local",
         ..Setup::with_snapshots("200ms", 50)
     };
-    let mut cluster = Cluster::formed(setup).await;
-    let leader = cluster.leader().await;
+    let (mut cluster, leader) = Cluster::led(setup).await;
     let follower = cluster.others(leader)[0];
     let client = cluster.client(leader).await;
     for directory in ["/kept", "/gone", "/new"] {

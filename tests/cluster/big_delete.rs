@@ -22,8 +22,7 @@ async fn deleting_a_large_tree_is_answered_at_once_and_other_requests_stay_fast(
         history: "{ keep: 0 }",
         ..Setup::default()
     };
-    let mut cluster = Cluster::formed(setup).await;
-    let leader = cluster.leader().await;
+    let (cluster, leader) = Cluster::led(setup).await;
     let client = cluster.client(leader).await;
     client.create("/beside", FileType::File).await.unwrap();
     client.create("/tree", FileType::Directory).await.unwrap();

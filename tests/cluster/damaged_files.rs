@@ -22,8 +22,7 @@ fn setup() -> Setup {
 /// Starts three nodes, writes some files, and stops a follower. Its log has files between the oldest and the newest
 /// one, and the newest one is not short.
 async fn a_follower_is_down() -> (Cluster, usize, usize) {
-    let mut cluster = Cluster::formed(setup()).await;
-    let leader = cluster.leader().await;
+    let (mut cluster, leader) = Cluster::led(setup()).await;
     let follower = cluster.others(leader)[0];
     let client = cluster.any_client().await;
     let mut count = 0;

@@ -67,8 +67,7 @@ fn addresses(data: &DataServers, which: &[usize]) -> BTreeSet<String> {
 #[tokio::test]
 async fn a_killed_data_server_soon_gets_no_more_blocks() {
     let _turn = shared_turn();
-    let mut cluster = Cluster::formed(patient()).await;
-    let leader = cluster.leader().await;
+    let (cluster, leader) = Cluster::led(patient()).await;
     let follower = cluster.others(leader)[0];
     let client = cluster.any_client().await;
     // The DataServers send their heartbeats to the leader, or to a follower that forwards them.

@@ -71,8 +71,7 @@ fn setup(etcd: &Etcd) -> Setup {
 async fn etcd_has_a_key_for_each_node_and_one_leader() {
     let _turn = turn();
     let Some(etcd) = Etcd::start().await else { return };
-    let mut cluster = Cluster::formed(setup(&etcd)).await;
-    let leader = cluster.leader().await;
+    let (mut cluster, leader) = Cluster::led(setup(&etcd)).await;
     let known = knows(&etcd, &cluster, &cluster.all(), leader).await;
     for n in cluster.all() {
         let node = cluster.node(n);
@@ -130,8 +129,7 @@ async fn metadata_requests_succeed_while_etcd_stops_and_starts() {
     let _turn = turn();
     // etcd does not run when the cluster starts.
     let Some(mut etcd) = Etcd::absent() else { return };
-    let mut cluster = Cluster::formed(setup(&etcd)).await;
-    let leader = cluster.leader().await;
+    let (mut cluster, leader) = Cluster::led(setup(&etcd)).await;
     cluster.create("/without", FileType::File).await;
     let load = Load::start(&cluster, "/load", &cluster.all(), 2).await;
     load.goes_on_through(&cluster.all(), 20).await;

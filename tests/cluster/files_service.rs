@@ -143,8 +143,7 @@ impl Files {
 #[tokio::test]
 async fn a_tree_is_changed_wrecked_and_brought_back() {
     let _turn = shared_turn();
-    let mut cluster = Cluster::formed(Setup::default()).await;
-    let leader = cluster.leader().await;
+    let (cluster, leader) = Cluster::led(Setup::default()).await;
     // Any node serves everything.
     let follower = cluster.others(leader)[0];
     let mut files = Files(FileSystemClient::new(cluster.channel(follower)));
@@ -230,8 +229,7 @@ async fn a_tree_is_changed_wrecked_and_brought_back() {
 #[tokio::test]
 async fn each_mistake_gets_its_answer() {
     let _turn = shared_turn();
-    let mut cluster = Cluster::formed(Setup::default()).await;
-    let leader = cluster.leader().await;
+    let (cluster, leader) = Cluster::led(Setup::default()).await;
     let mut files = Files(FileSystemClient::new(cluster.channel(leader)));
     for (path, kind) in [
         ("/d", Kind::Directory),
@@ -444,8 +442,7 @@ async fn each_mistake_gets_its_answer() {
 #[tokio::test]
 async fn a_watch_sees_every_change_below_its_directory_also_at_another_node() {
     let _turn = shared_turn();
-    let mut cluster = Cluster::formed(Setup::default()).await;
-    let leader = cluster.leader().await;
+    let (mut cluster, leader) = Cluster::led(Setup::default()).await;
     let others = cluster.others(leader);
     let mut files = Files(FileSystemClient::new(cluster.channel(leader)));
     for path in ["/w", "/w/a", "/other"] {
@@ -508,8 +505,7 @@ async fn a_watch_sees_every_change_below_its_directory_also_at_another_node() {
 #[tokio::test]
 async fn a_refusal_has_its_reason_on_the_wire_also_when_it_is_repeated() {
     let _turn = shared_turn();
-    let mut cluster = Cluster::formed(Setup::default()).await;
-    let leader = cluster.leader().await;
+    let (cluster, leader) = Cluster::led(Setup::default()).await;
     let mut files = Files(FileSystemClient::new(cluster.channel(cluster.others(leader)[0])));
     // A name that reads like another refusal.
     let file = "/d/quota exceeded: f is inode 1 now, not 2";

@@ -17,8 +17,7 @@ async fn entries_missing_in_the_log_are_saved_in_a_snapshot_before_new_entries_a
         reads: "local",
         ..Setup::with_snapshots("200ms", 50)
     };
-    let mut cluster = Cluster::formed(setup).await;
-    let leader = cluster.leader().await;
+    let (mut cluster, leader) = Cluster::led(setup).await;
     let follower = cluster.others(leader)[0];
     let client = cluster.client(leader).await;
     client.create("/d", FileType::Directory).await.unwrap();

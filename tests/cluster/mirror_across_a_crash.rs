@@ -24,8 +24,7 @@ async fn a_mirror_is_complete_although_the_leader_was_killed() {
     let local = tree.path().to_str().unwrap();
     let entries = u64::try_from(DIRECTORIES * (FILES + 1)).unwrap();
 
-    let mut cluster = Cluster::formed(Setup::default()).await;
-    let leader = cluster.leader().await;
+    let (mut cluster, leader) = Cluster::led(Setup::default()).await;
     let mut mirror = minfs(&cluster.servers(), &["mirror", local, "/copy"])
         .spawn()
         .unwrap();

@@ -29,8 +29,7 @@ async fn readiness(addr: &str, status: u16) -> String {
 #[tokio::test]
 async fn a_meta_server_is_ready_while_a_majority_is_there() {
     let _turn = shared_turn();
-    let mut cluster = Cluster::formed(Setup::default()).await;
-    let leader = cluster.leader().await;
+    let (mut cluster, leader) = Cluster::led(Setup::default()).await;
     let all: Vec<_> = cluster.nodes().map(|node| node.monitoring()).collect();
     for addr in &all {
         assert_eq!(readiness(addr, 200).await, "ready\n");

@@ -145,8 +145,7 @@ async fn an_old_client_overwrites_and_deletes_and_sees_nothing_of_the_past() {
         scheduler: "{ fsck_interval: 1s, gc_interval: 1s }",
         ..Setup::default()
     };
-    let mut cluster = Cluster::formed(setup).await;
-    let leader = cluster.leader().await;
+    let (cluster, leader) = Cluster::led(setup).await;
     let data = DataServers::started(&cluster, 3).await;
     let follower = cluster.others(leader)[0];
     let sdk = Sdk(cluster.raw(follower));
@@ -209,8 +208,7 @@ async fn an_old_client_overwrites_and_deletes_and_sees_nothing_of_the_past() {
 #[tokio::test]
 async fn an_old_client_reads_a_joined_file_after_a_data_server_has_written_it_anew() {
     let _turn = shared_turn();
-    let mut cluster = Cluster::formed(Setup::default()).await;
-    let leader = cluster.leader().await;
+    let (cluster, leader) = Cluster::led(Setup::default()).await;
     let client = cluster.client(leader).await;
     let mut data = DataServers::new(cluster.servers(), 3);
     for n in 0..3 {
@@ -253,8 +251,7 @@ async fn an_old_client_reads_a_joined_file_after_a_data_server_has_written_it_an
 #[tokio::test]
 async fn a_multipart_object_is_stored_once_and_an_old_client_reads_it_at_once() {
     let _turn = shared_turn();
-    let mut cluster = Cluster::formed(Setup::default()).await;
-    let leader = cluster.leader().await;
+    let (cluster, leader) = Cluster::led(Setup::default()).await;
     let client = cluster.client(leader).await;
     let _data = DataServers::started(&cluster, 3).await;
     let sdk = Sdk(cluster.raw(cluster.others(leader)[0]));
@@ -297,8 +294,7 @@ async fn a_multipart_object_is_stored_once_and_an_old_client_reads_it_at_once() 
 #[tokio::test]
 async fn an_old_client_sees_what_a_link_points_to() {
     let _turn = shared_turn();
-    let mut cluster = Cluster::formed(Setup::default()).await;
-    let leader = cluster.leader().await;
+    let (cluster, leader) = Cluster::led(Setup::default()).await;
     let _data = DataServers::started(&cluster, 3).await;
     let sdk = Sdk(cluster.raw(leader));
     sdk.create("/d", FileType::Directory).await.unwrap();

@@ -32,8 +32,7 @@ fn code<T>(answer: Result<T, Status>) -> Code {
 #[tokio::test]
 async fn without_a_request_id_only_the_original_client_gets_the_saved_success() {
     let _turn = shared_turn();
-    let mut cluster = Cluster::formed(Setup::default()).await;
-    let leader = cluster.leader().await;
+    let (mut cluster, leader) = Cluster::led(Setup::default()).await;
     let follower = cluster.others(leader)[0];
     let mut first = cluster.raw(follower);
     first.create_node(create("/lock")).await.unwrap();
@@ -82,8 +81,7 @@ async fn life(meta: &mut Meta, ids: &str, inode: Option<u64>) -> (Code, u64, Vec
 async fn a_repeat_with_an_id_gets_the_first_answer_across_failovers_and_snapshots() {
     let _turn = shared_turn();
     let setup = Setup::with_snapshots("200ms", 40);
-    let mut cluster = Cluster::formed(setup).await;
-    let leader = cluster.leader().await;
+    let (mut cluster, leader) = Cluster::led(setup).await;
     let follower = cluster.others(leader)[0];
     let fleet = Fleet::start(&cluster, 4).await;
     let first = life(&mut cluster.raw(follower), "one", None).await;
@@ -163,8 +161,7 @@ async fn a_repeat_with_an_id_gets_the_first_answer_across_failovers_and_snapshot
 #[tokio::test]
 async fn repeated_allocations_and_finalizations_succeed_without_a_request_id() {
     let _turn = shared_turn();
-    let mut cluster = Cluster::formed(Setup::default()).await;
-    let leader = cluster.leader().await;
+    let (cluster, leader) = Cluster::led(Setup::default()).await;
     let fleet = Fleet::start(&cluster, 4).await;
     let mut meta = cluster.raw(leader);
     let allocate = requests::locations("/file", 100);

@@ -34,8 +34,7 @@ fn spread(blocks: &GetBlockLocationsResponse) {
 #[tokio::test]
 async fn an_old_client_works_through_a_follower() {
     let _turn = shared_turn();
-    let mut cluster = Cluster::formed(Setup::default()).await;
-    let leader = cluster.leader().await;
+    let (mut cluster, leader) = Cluster::led(Setup::default()).await;
     let rest = cluster.others(leader);
     let fleet = Fleet::start(&cluster, 4).await;
     let mut meta = cluster.raw(rest[0]);
@@ -140,8 +139,7 @@ async fn an_old_client_works_through_a_follower() {
 #[tokio::test]
 async fn a_read_request_with_an_outdated_size_changes_nothing() {
     let _turn = shared_turn();
-    let mut cluster = Cluster::formed(Setup::default()).await;
-    let leader = cluster.leader().await;
+    let (cluster, leader) = Cluster::led(Setup::default()).await;
     let fleet = Fleet::start(&cluster, 3).await;
     let meta = cluster.raw(cluster.others(leader)[0]);
     let path = || "/report".to_owned();

@@ -234,6 +234,13 @@ impl Cluster {
         cluster
     }
 
+    /// Like [`Cluster::formed`], and also returns the leader's index.
+    pub async fn led(setup: Setup) -> (Cluster, usize) {
+        let mut cluster = Cluster::formed(setup).await;
+        let leader = cluster.leader().await;
+        (cluster, leader)
+    }
+
     /// Starts all nodes, with `--bootstrap` for node 0. Waits until all are voters, and returns the leader.
     pub async fn form(&mut self) -> usize {
         self.bootstrap(0);

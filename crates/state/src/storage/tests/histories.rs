@@ -312,6 +312,20 @@ fn a_renamed_and_deleted_directory_is_restored_under_its_first_name() {
 }
 
 #[test]
+fn a_restore_from_a_renamed_directory_takes_the_stand_in_of_an_empty_file() {
+    let mut player = Player::play(&[], false);
+    let renamed = [mkdir("/a"), join("/a/f", &[]), rename("/a", "/b", Replace::No)];
+    for op in renamed
+        .into_iter()
+        .chain([join("/b/f", &[]), restore("/a/f", "/f")])
+    {
+        player.now += 1;
+        player.command(None, caller(None), op);
+    }
+    assert_eq!(player.seen["Restore, complete: true"], 1);
+}
+
+#[test]
 fn a_user_has_her_rights_in_a_directory_that_the_same_group_has_made() {
     let mut player = Player::play(&[], false);
     let changes = group(true, [mkdir("/a"), join("/a/missing/file", &[])]);

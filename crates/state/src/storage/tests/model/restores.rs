@@ -83,11 +83,16 @@ impl Model {
                 let until = if is_present(n) { until } else { n + 1 };
                 self.find_lost(node.inode, below, until, is_kept, into);
             } else if !is_present(n) {
-                into.push(Lost {
-                    node: (**node).clone(),
-                    last: self.trees[n + 1].0.before(),
-                    is_kept,
-                });
+                let last = self.trees[n + 1].0.before();
+                // If the directory has left the path, a later version from the same minute may stand in for this one.
+                let later = self.trees[until..].iter();
+                let later =
+                    later.take_while(|(since, _)| !is_kept && n + 1 == until && *since <= minute_end(last));
+                let stand_ins = later.filter_map(|(_, it)| it.find(directory)?.folder()?.children.get(name));
+                for node in std::iter::once(node).chain(stand_ins) {
+                    let node = (**node).clone();
+                    into.push(Lost { node, last, is_kept });
+                }
             }
         }
     }
