@@ -39,8 +39,7 @@ impl Minfs {
             reads,
             ..Setup::default()
         };
-        let mut cluster = Cluster::formed(setup).await;
-        let leader = cluster.leader().await;
+        let (cluster, leader) = Cluster::led(setup).await;
         let _fleet = Fleet::start(&cluster, DATA_SERVERS).await;
         Minfs {
             cluster,

@@ -169,8 +169,7 @@ async fn measure() {
         rebalances: true,
         ..Setup::default()
     };
-    let mut cluster = Cluster::formed(setup).await;
-    let leader = cluster.leader().await;
+    let (cluster, leader) = Cluster::led(setup).await;
     let fleet = Fleet::start(&cluster, servers, per_host).await;
     let mut site = Site {
         cluster,

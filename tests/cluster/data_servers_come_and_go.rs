@@ -107,12 +107,11 @@ async fn a_killed_data_server_soon_gets_no_more_blocks() {
 async fn data_servers_without_an_etcd_key_get_no_blocks_unless_all_keys_are_gone() {
     let _turn = shared_turn();
     let Some(etcd) = Etcd::start().await else { return };
-    let mut cluster = Cluster::formed(Setup {
+    let (mut cluster, leader) = Cluster::led(Setup {
         etcd: vec![etcd.endpoint()],
         ..patient()
     })
     .await;
-    let leader = cluster.leader().await;
     let mut data = DataServers::new(cluster.servers(), 4);
     for n in 0..4 {
         // After the first heartbeat there is no second one, which would register the DataServer again.

@@ -265,12 +265,11 @@ async fn a_node_whose_log_write_fails_on_a_full_disk_stops_and_recovers() {
 #[tokio::test]
 async fn a_full_state_refuses_new_files_until_some_are_deleted() {
     let _turn = shared_turn();
-    let mut cluster = Cluster::formed(Setup {
+    let (mut cluster, leader) = Cluster::led(Setup {
         database: "{ map_size: 1MiB, min_free_space: 1MiB }",
         ..Setup::with_nodes(1)
     })
     .await;
-    let leader = cluster.leader().await;
     let client = cluster.client(leader).await;
     client.create("/d", FileType::Directory).await.unwrap();
     // With long names, few files fill the state.

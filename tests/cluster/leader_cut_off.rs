@@ -61,12 +61,11 @@ async fn all_refused(asked: Vec<Answer>) {
 async fn a_leader_without_followers_acknowledges_nothing() {
     let _turn = turn();
     let Some(network) = Network::new(3) else { return };
-    let mut cluster = Cluster::formed(Setup {
+    let (mut cluster, leader) = Cluster::led(Setup {
         places: network.places(),
         ..Setup::default()
     })
     .await;
-    let leader = cluster.leader().await;
     let rest = cluster.others(leader);
     let term = cluster.answers(leader).await.term;
     let load = Load::start(&cluster, "/load", &cluster.all(), 2).await;

@@ -10,12 +10,11 @@ use crate::support::network::Network;
 async fn the_one_node_that_reaches_a_majority_is_elected() {
     let _turn = shared_turn();
     let Some(network) = Network::new(5) else { return };
-    let mut cluster = Cluster::formed(Setup {
+    let (mut cluster, leader) = Cluster::led(Setup {
         places: network.places(),
         ..Setup::with_nodes(5)
     })
     .await;
-    let leader = cluster.leader().await;
     let term = cluster.answers(leader).await.term;
     let hub = cluster.others(leader)[0];
     let rim = cluster.others(hub);

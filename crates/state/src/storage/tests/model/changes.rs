@@ -1,7 +1,6 @@
 //! Names, attributes, copies and snapshots. Each function returns the outcome and the new present, or the kind of the
 //! refusal.
 
-use super::rights::or_not_found;
 use super::tree::{Way, edit, edit_folder, get};
 use super::writes::run;
 use super::*;
@@ -232,11 +231,7 @@ impl Model {
         if !self.is_readable(when) {
             return Err(RefusalKind::FailedPrecondition);
         }
-        let tree = self.tree_at(when);
-        let source = self
-            .way(tree, from, false, Some(Right::Read))
-            .map_err(or_not_found)?;
-        let source = get(tree, &source).ok_or(RefusalKind::NotFound)?;
+        let source = self.read_at(when, from, false)?;
         let way = self.way(&self.present.tree, to, false, Some(Right::Write))?;
         let old = get(&self.present.tree, &way);
         if old.is_some_and(|old| !replace || old.is_directory() || source.is_directory()) {

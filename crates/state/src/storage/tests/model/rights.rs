@@ -143,6 +143,21 @@ impl Model {
         way_of(tree, target, follow_last, &demands)
     }
 
+    /// What the present caller reads at a target at a moment.
+    pub(super) fn read_at(
+        &self,
+        at: Stamp,
+        target: &Target,
+        follow_last: bool,
+    ) -> Result<&Rc<Node>, RefusalKind> {
+        let tree = self.tree_at(at);
+        // A moment after the last change counts as past, too. `way` takes a copy of the tree for that.
+        let copy = (at != Stamp::PRESENT).then(|| Rc::new((**tree).clone()));
+        let walked = copy.as_ref().unwrap_or(tree);
+        let way = self.way(walked, target, follow_last, Some(Right::Read));
+        tree::get(tree, &way.map_err(or_not_found)?).ok_or(RefusalKind::NotFound)
+    }
+
     /// The way that a target means now, whoever asks.
     pub fn way_for_anyone(&self, target: &Target, follow_last: bool) -> Result<Way, RefusalKind> {
         let demands = Demands {

@@ -296,11 +296,7 @@ impl Model {
                     if !self.is_readable(*at) {
                         return Err(RefusalKind::FailedPrecondition);
                     }
-                    let tree = self.tree_at(*at);
-                    let found = self
-                        .way(tree, file, true, Some(Right::Read))
-                        .map_err(or_not_found)?;
-                    let found = get(tree, &found).ok_or(RefusalKind::NotFound)?;
+                    let found = self.read_at(*at, file, true)?;
                     if found.is_directory() {
                         return Err(RefusalKind::FailedPrecondition);
                     }
