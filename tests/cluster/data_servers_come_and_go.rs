@@ -107,7 +107,7 @@ async fn a_killed_data_server_soon_gets_no_more_blocks() {
 async fn data_servers_without_an_etcd_key_get_no_blocks_unless_all_keys_are_gone() {
     let _turn = shared_turn();
     let Some(etcd) = Etcd::start().await else { return };
-    let (mut cluster, leader) = Cluster::led(Setup {
+    let (cluster, leader) = Cluster::led(Setup {
         etcd: vec![etcd.endpoint()],
         ..patient()
     })

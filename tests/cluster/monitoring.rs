@@ -82,14 +82,14 @@ async fn a_data_server_is_ready_while_its_heartbeats_are_accepted() {
     assert_eq!(readiness(&addr, 200).await, "ready\n");
 
     let file = cluster.dir().join("file");
-    std::fs::write(&file, vec![7; 5000]).unwrap();
+    std::fs::write(&file, vec![7; 50_000]).unwrap(); // too large to stay on the MetaServers at first
     put(&cluster.servers(), &file, "/file");
     let leader = cluster.node(0).monitoring();
     until("the leader shows the file", EVENTUALLY, async || {
         let size = metric(&leader, "minfs_live_bytes").await?;
         let past = metric(&leader, "minfs_past_bytes").await?;
         let blocks = metric(&leader, "minfs_blocks").await?;
-        ((size, past, blocks) == (5000.0, 0.0, 1.0)).then_some(())
+        ((size, past, blocks) == (50_000.0, 0.0, 1.0)).then_some(())
     })
     .await;
     let healthy = metric(&leader, r#"minfs_data_servers{status="healthy"}"#).await;
