@@ -84,7 +84,7 @@ impl Model {
                 self.find_lost(node.inode, below, until, is_kept, into);
             } else if !is_present(n) {
                 let last = self.trees[n + 1].0.before();
-                // If the directory has left the path, a later version from the same minute may stand in for this one.
+                // If the directory was renamed, the state may restore a later version from the same minute.
                 let later = self.trees[until..].iter();
                 let later =
                     later.take_while(|(since, _)| !is_kept && n + 1 == until && *since <= minute_end(last));

@@ -151,7 +151,7 @@ impl Model {
         follow_last: bool,
     ) -> Result<&Rc<Node>, RefusalKind> {
         let tree = self.tree_at(at);
-        // A moment after the last change counts as past, too. `way` takes a copy of the tree for that.
+        // Only `PRESENT` is the present. `way` treats a copy of the present tree as a tree of the past.
         let copy = (at != Stamp::PRESENT).then(|| Rc::new((**tree).clone()));
         let walked = copy.as_ref().unwrap_or(tree);
         let way = self.way(walked, target, follow_last, Some(Right::Read));
