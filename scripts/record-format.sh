@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Makes the stored cluster of a released format, which tests/cluster/released_formats.rs opens.
 #
-#   scripts/record-format.sh PROGRAMS FORMAT [killed | disks | encrypted | network]
+#   scripts/record-format.sh PROGRAMS FORMAT [killed | disks | encrypted | network | site]
 #
 # PROGRAMS is the directory with metaserver, dataserver and minfs of the release; docs/formats.md lists the commits. The result
 # is tests/golden/formats/FORMAT.tar.gz: one MetaServer that was stopped. With `killed` it is FORMAT-killed.tar.gz: three, which
@@ -9,7 +9,7 @@
 # snapshot/ as it was at the snapshot), and what the release said about it (listing.json, answers.tsv).
 # From format 14 on, it needs root, FUSE and the AWS CLI.
 #
-# With `disks`, `encrypted` or `network` the result is FORMAT-disks.tar.gz, and so on: a stopped `minfs server`, which
+# With `disks`, `encrypted`, `network` or `site` the result is FORMAT-disks.tar.gz, and so on: a stopped `minfs server`, which
 # tests/cluster/released_servers.rs opens. tests/formats/record.py says what they have. They need root and `scripts/setup.sh s3`.
 set -euo pipefail
 if (($# < 2)); then
@@ -22,13 +22,13 @@ root=$(realpath "$(dirname "${BASH_SOURCE[0]}")/..")
 archive="$root/tests/golden/formats/$format${3:+-$3}.tar.gz"
 case ${3:-killed} in
 killed) ;;
-disks | encrypted | network)
+disks | encrypted | network | site)
     MINFS_ARCHIVE=$archive PYTHONPATH=~/.cache/minfs/s3 python3 -B "$root/tests/formats/record.py" "$1" "$3"
     echo "$archive"
     exit
     ;;
 *)
-    echo "record-format.sh: '$3' is not killed, disks, encrypted or network" >&2
+    echo "record-format.sh: '$3' is not killed, disks, encrypted, network or site" >&2
     exit 2
     ;;
 esac

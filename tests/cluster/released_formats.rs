@@ -285,6 +285,8 @@ formats! {
     the_log_of_format_15_is_applied: 15, true;
     format_16_opens: 16, false;
     the_log_of_format_16_is_applied: 16, true;
+    format_17_opens: 17, false;
+    the_log_of_format_17_is_applied: 17, true;
 }
 
 #[test]

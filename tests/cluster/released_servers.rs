@@ -1,5 +1,6 @@
 //! A stopped `minfs server` of a release opens whole: its disk labels, witness, shards, wrapped keys, SSE-C objects, CA,
-//! people of single sign-on with their memberships, and events that wait. Its invitations still connect.
+//! people of single sign-on with their memberships and claims, events that wait, sealed blocks and an imported bucket. Its
+//! invitations still connect, and the steps of its follower can be restored.
 //!
 //! The programs of the release made the archives in `tests/golden/formats`, with `scripts/record-format.sh`. The checks are in
 //! `tests/formats/check.py`. Each runs in namespaces of its own, because the archives name ports and need devices.

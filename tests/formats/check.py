@@ -1,29 +1,21 @@
 """Opens the archives that record.py has made with the programs of a release. tests/cluster/released_servers.rs runs these tests."""
 
 import hashlib
-import json
 import os
 import shutil
 import socket
 import ssl
+import time
 from pathlib import Path
 
 from botocore.exceptions import ClientError
 from common import (
-    ANNA, AUDITOR, BERT, CARL, CUSTOMER_KEY, DISK_KEY, DISKS, FIRST_TOKEN, STATE_HOME, TESTS, TWO_DISKS, answer, client, cursor,
-    empty_state_home, key_file, laptop, network, refusal, serve_s3, sign_in, sign_on, sign_on_with_console, webhooks,
+    ANNA, AUDITOR, BERT, CARL, CUSTOMER_KEY, DISK_KEY, DISKS, ERIK, FIRST_TOKEN, FRIDA, TWO_DISKS, answer, client, cursor, is_sealed, key_file,
+    laptop, network, refusal, serve_s3, sign_in, sign_on, sign_on_with_console, unpack, unpack_with_witness, versions, webhooks,
 )
 from disks import plug
-from hosts import NEAR, disk, main, run, stop, tests_in, until, works
+from hosts import NEAR, main, run, stop, tests_in, until, works
 from receiver import Receiver
-
-
-def unpack(name, disks=()):
-    """Returns what the release said. Each of the `disks` is a device of its own."""
-    for one in disks:
-        disk(one, "size=400m,mode=700")
-    run(["tar", "-xzf", TESTS / f"golden/formats/{name}.tar.gz"])
-    return json.loads(Path("answers.json").read_text())
 
 
 def assert_has(found, expected, where):
@@ -155,16 +147,8 @@ def test_an_encrypted_directory_opens_only_with_its_key():
     write("/secret/new")
 
 
-def unpack_network():
-    """Also puts the witness at the path that the labels have."""
-    recorded = unpack("16-network", TWO_DISKS)
-    empty_state_home()
-    shutil.copytree("witness", f"{STATE_HOME}/minfs")
-    return recorded
-
-
 def test_the_witness_decides_which_disk_is_current():
-    recorded = unpack_network()
+    recorded = unpack_with_witness("16-network")
     # A server that cannot read the witness says "may be outdated", and refuses the first disk, too.
     assert "/d2 is outdated" in run("minfs server d2", 1)
     process = serve_disks(["d1"])
@@ -176,7 +160,7 @@ def test_the_witness_decides_which_disk_is_current():
 
 
 def test_an_old_invitation_connects_to_the_same_authority():
-    unpack_network()
+    unpack_with_witness("16-network")
     # The server must derive the certificate again.
     os.remove("d1/security/ca.pem")
     serve_disks(["d1"], network())
@@ -205,7 +189,7 @@ def readable(key):
 
 
 def test_people_keep_their_memberships_and_keys():
-    recorded, (provider, option) = unpack_network(), sign_on_with_console()
+    recorded, (provider, option) = unpack_with_witness("16-network"), sign_on_with_console()
     keys, old = recorded["keys"], {"iat": FIRST_TOKEN}
     serve_disks(["d1"], option)
     assert_has(answer("user list"), recorded["commands"]["user list"], "users")
@@ -225,13 +209,54 @@ def test_people_keep_their_memberships_and_keys():
 
 
 def test_a_person_of_a_shared_user_is_deleted_by_her_subject():
-    recorded, (provider, option) = unpack_network(), sign_on_with_console()
+    recorded, (provider, option) = unpack_with_witness("16-network"), sign_on_with_console()
     serve_disks(["d1"], option)
     sign_in(provider, ANNA)
     assert "corp.SUBJECT" in run("minfs user delete corp.bert", 3)
     run(f"minfs user delete corp.{BERT['sub']}")
     assert refusal(sign_in, provider, BERT | {"iat": FIRST_TOKEN}, "ops").startswith("AccessDenied")
     assert not readable(recorded["keys"]["bert"])
+
+
+def test_sealed_blocks_and_an_imported_bucket_are_read():
+    recorded = unpack_with_witness("17-site")
+    serve_disks(TWO_DISKS)
+    compare(recorded)
+    assert is_sealed()
+    until("all replicas match their checksums", lambda: works("minfs fsck --deep"))
+    assert versions(client(), "imported") == recorded["versions"]
+    [held] = [it for it in recorded["versions"] if it["Key"] == "held"]
+    assert refusal(client().delete_object, Bucket="imported", Key="held", VersionId=held["VersionId"]).startswith("AccessDenied")
+    write("/shared/new")
+
+
+def test_stored_claims_decide_what_a_key_may_do():
+    recorded = unpack_with_witness("17-site")
+    provider, option = sign_on_with_console()
+    keys = recorded["keys"]
+    serve_disks(TWO_DISKS, option)
+    # Only the stored record of her deletion says that this token is too old.
+    assert "has deleted this person" in refusal(sign_in, provider, FRIDA | {"iat": FIRST_TOKEN})
+    # Keys stop working 30 days after their person's last sign-in. Neither person has a second factor this time.
+    sign_in(provider, ERIK)
+    sign_in(provider, FRIDA | {"iat": int(time.time())})
+    expected = {"password": {"shared"}, "mfa": {"shared", "payroll"}, "deleted": set()}
+    until(f"the keys read {expected}", lambda: {name: readable(key) for name, key in keys.items()} == expected)
+
+
+def test_each_step_of_a_follower_is_extracted():
+    recorded = unpack("17-site")
+    run("minfs backup verify --read-data second-site")
+    for number, (moment, digests) in enumerate(recorded["steps"].items()):
+        run(f"minfs backup extract --at {moment} second-site /shared step-{number}")
+        assert {path: hashlib.sha256(data).hexdigest() for path, data in tree(f"step-{number}").items()} == digests, moment
+
+
+def test_a_site_is_restored_from_the_steps_of_a_follower():
+    recorded = unpack("17-site")
+    serve_disks(["restored"], "--restore second-site")
+    compare({"commands": {}})
+    assert versions(client(), "imported") == recorded["versions"]
 
 
 if __name__ == "__main__":

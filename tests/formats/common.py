@@ -4,8 +4,10 @@ The archives depend on these values, so do not change one. The disk labels have 
 provider's port. So both programs run in a network namespace of their own (hosts.py), where these ports are free.
 """
 
+import hashlib
 import json
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -43,6 +45,42 @@ AUDITOR = ANNA | {"groups": ["editors", "auditors"]}
 BERT = {"sub": "2", "preferred_username": "bert", "groups": ["operators"]}
 CARL = {"sub": "3", "preferred_username": "carl", "groups": ["operators"]}
 
+# The values below belong to the archive `site`.
+ERIK = {"sub": "5", "preferred_username": "erik", "groups": ["editors"]}
+FRIDA = {"sub": "6", "preferred_username": "frida", "groups": ["editors"]}
+
+
+def unpack(name, disks=()):
+    """Returns what the release said. Each of the `disks` is a device of its own."""
+    for one in disks:
+        disk(one, "size=400m,mode=700")
+    run(["tar", "-xzf", TESTS / f"golden/formats/{name}.tar.gz"])
+    return json.loads(Path("answers.json").read_text())
+
+
+def unpack_with_witness(name):
+    """Also puts the witness at the path that the labels have."""
+    recorded = unpack(name, TWO_DISKS)
+    empty_state_home()
+    shutil.copytree("witness", f"{STATE_HOME}/minfs")
+    return recorded
+
+
+def versions(s3, bucket):
+    """What a client can learn about each version and delete marker, in a form that JSON keeps."""
+    listing = s3.list_object_versions(Bucket=bucket)
+    found = []
+    for version in listing["Versions"]:
+        name = {"Bucket": bucket, "Key": version["Key"], "VersionId": version["VersionId"]}
+        got = s3.get_object(**name)
+        facts = {field: got.get(field) for field in ("ETag", "LastModified", "ContentType", "Metadata", "ObjectLockLegalHoldStatus")}
+        facts["sha256"] = hashlib.sha256(got["Body"].read()).hexdigest()
+        facts["tags"] = s3.get_object_tagging(**name)["TagSet"]
+        found.append(name | facts | {"IsLatest": version["IsLatest"]})
+    for marker in listing["DeleteMarkers"]:
+        found.append({field: marker[field] for field in ("Key", "VersionId", "LastModified", "IsLatest")})
+    return json.loads(json.dumps(found, default=str))
+
 
 def answer(command):
     """The document of a command, also if its exit code reports a server that is behind."""
@@ -52,11 +90,11 @@ def answer(command):
     return document
 
 
-def client(service="s3", key=None):
+def client(service="s3", key=None, port=9000):
     """It plays a TLS proxy, because SSE-C needs TLS."""
     id, secret = key or KEYS.values()
     config = botocore.config.Config(signature_version="s3v4", retries={"total_max_attempts": 1})
-    made = boto3.client(service, "us-east-1", endpoint_url="http://127.0.0.1:9000", aws_access_key_id=id,
+    made = boto3.client(service, "us-east-1", endpoint_url=f"http://127.0.0.1:{port}", aws_access_key_id=id,
                         aws_secret_access_key=secret, config=config)
     made.meta.events.register("before-send", lambda request, **_: request.headers.update({"X-Forwarded-Proto": "https"}))
     return made
@@ -135,3 +173,8 @@ def sign_in(provider, claims, role="corp"):
 def cursor():
     """The stored cursor of the target `hook`."""
     return int(answer("stat /.minfs-events/hook").get("extended", {}).get("s3.cursor", 0))
+
+
+def is_sealed():
+    """Whether every block has a checksum in the state."""
+    return "no checksum yet" not in run("minfs fsck")

@@ -11,15 +11,17 @@ import os
 import random
 import re
 import shutil
+from datetime import UTC, datetime
 from pathlib import Path
 
 import requests
 from common import (
-    ANNA, AUDITOR, BERT, CARL, CONSOLE, CUSTOMER_KEY, DISK_KEY, DISKS, FIRST_TOKEN, STATE_HOME, TWO_DISKS, answer, client, cursor,
-    empty_state_home, key_file, laptop, network, refusal, serve_s3, sign_in, sign_on, sign_on_with_console, webhooks,
+    ANNA, AUDITOR, BERT, CARL, CONSOLE, CUSTOMER_KEY, DISK_KEY, DISKS, ERIK, FIRST_TOKEN, FRIDA, STATE_HOME, TWO_DISKS, answer,
+    client, cursor, empty_state_home, is_sealed, key_file, laptop, network, refusal, serve_s3, sign_in, sign_on, sign_on_with_console,
+    unpack_with_witness, versions, webhooks,
 )
 from disks import is_coded, plug, stored
-from hosts import disk, main, run, stop, until, works
+from hosts import KEYS, disk, main, run, server, start, stop, until, works
 from receiver import Receiver
 
 # The history must not expire for lack of space: the events of removals are read from it.
@@ -211,5 +213,81 @@ def on_network():
     pack(answers, {"keys": keys}, "invitation.txt", "ca.pem", "witness", *TWO_DISKS)
 
 
+def import_bucket():
+    """Its source is a second server. The bucket has versions, a delete marker, a multipart object, tags and a legal hold."""
+    source = server("source", s3="127.0.0.1:9001")
+    s3 = client(port=9001)
+    s3.create_bucket(Bucket="imported", ObjectLockEnabledForBucket=True)
+    for key, size in [("replaced", 100), ("replaced", 40_000), ("deleted", 200)]:
+        s3.put_object(Bucket="imported", Key=key, Body=content(key, size), ContentType="text/x-test", Metadata={"size": str(size)})
+    s3.delete_object(Bucket="imported", Key="deleted")
+    s3.put_object(Bucket="imported", Key="held", Body=content("held", 300), Tagging="team=a", ObjectLockLegalHoldStatus="ON")
+    upload = {"Bucket": "imported", "Key": "deep/parts"}
+    upload["UploadId"] = s3.create_multipart_upload(**upload)["UploadId"]
+    part = s3.upload_part(PartNumber=1, Body=content("deep/parts", 30_000), **upload)
+    s3.complete_multipart_upload(MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": part["ETag"]}]}, **upload)
+    for key, size in {"replaced": 40_000, "held": 300, "deep/parts": 30_000}.items():
+        keep("files", f"/imported/{key}", content(key, size))
+    key_id, secret = KEYS.values()
+    run(f"env AWS_ACCESS_KEY_ID={key_id} AWS_SECRET_ACCESS_KEY={secret} minfs import --verify http://127.0.0.1:9001")
+    stop(source)
+
+
+def fill_people(provider):
+    """Erik has made keys with and without a second factor, and Frida is deleted. Returns their keys."""
+    provider.seconds = itertools.count(FIRST_TOKEN)
+    keys = {
+        "password": lasting_key(provider, ERIK, "corp.erik"),
+        "mfa": lasting_key(provider, ERIK | {"amr": ["mfa"]}, "corp.erik"),
+        "deleted": lasting_key(provider, FRIDA, "corp.frida"),
+    }
+    for name, key in keys.items():
+        client(key=key).put_object(Bucket="shared", Key=f"by-{name}", Body=keep("files", f"/shared/by-{name}", name.encode()))
+    run("minfs user delete corp.frida")
+    return keys
+
+
+def followed(follower):
+    """Waits for the follower. Returns a time at which it had all changes, and the digests of the files in /shared."""
+    began = datetime.now(UTC)
+
+    def is_complete():
+        assert follower.poll() is None, Path("follower.log").read_text()
+        reached = works("minfs backup list second-site") and answer("backup list second-site").get("follower", {}).get("complete_until")
+        return reached and datetime.fromisoformat(reached) > began
+
+    until("the follower has caught up", is_complete)
+    digests = {path.name: hashlib.sha256(path.read_bytes()).hexdigest() for path in Path("files/shared").iterdir()}
+    return {datetime.now(UTC).isoformat(): digests}
+
+
+def site():
+    """The archive `16-network` after an upgrade, with sealed blocks, people with claims, an imported bucket and a follower's steps."""
+    enter()
+    unpack_with_witness("16-network")
+    provider, option = sign_on_with_console()
+    process = serve_s3(TWO_DISKS, option)
+    until("the old blocks are sealed", lambda: works("minfs fsck") and is_sealed())
+    os.mkdir("second-site")
+    follower = start("follower", "minfs backup follow --every 200ms second-site")
+    steps = followed(follower)
+    import_bucket()
+    keys = fill_people(provider)
+    put("/shared/with-checksum", 70_000)
+    steps |= followed(follower)
+    put("/shared/with-checksum", 60_000)
+    run("minfs rm /shared/by-anna")
+    os.remove("files/shared/by-anna")
+    steps |= followed(follower)
+    stop(follower)
+    until("all replicas are stored", lambda: works("minfs fsck --deep"))
+    commands = ["ls -lR /", "stat /shared/by-mfa", "stat /imported/replaced", "stat /imported/deep/parts"]
+    answers = {command: answer(command) for command in commands}
+    more = {"keys": keys, "steps": steps, "versions": versions(client(), "imported")}
+    stop(process)
+    shutil.copytree(f"{STATE_HOME}/minfs", "witness", dirs_exist_ok=True)
+    pack(answers, more, "second-site", "witness", *TWO_DISKS)
+
+
 if __name__ == "__main__":
-    main({"disks": disks, "encrypted": encrypted, "network": on_network}, at_once=1)
+    main({"disks": disks, "encrypted": encrypted, "network": on_network, "site": site}, at_once=1)
