@@ -233,6 +233,7 @@ async fn serve_single(
     }
     let mut meta_server = MetaServer::start(settings.clone(), true).await?;
     // Clients can store files before the server is ready, and a signal can end it at any point until then.
+    dir.record_parts()?;
     Reserve::of(&dir.path).refill()?;
     let client = Client::connect(Source::servers(address)?, Options::default()).await?;
     let servers = Servers {

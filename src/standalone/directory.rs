@@ -2,7 +2,7 @@
 //!
 //! The directory has several parts, such as `meta/` and `blocks/`. A missing part may be on a disk that is not mounted.
 //! Invariant: a missing part is never recreated, because data written to the new part would disappear when the disk is
-//! mounted again. The file `parts` records which parts existed at the last successful start.
+//! mounted again. The file `parts` records which parts a start has seen.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
@@ -198,9 +198,10 @@ impl Directory {
     pub fn check_parts(&self, needs_credentials: bool) -> Result<()> {
         let list = self.read(LIST)?;
         let mut needed: Vec<_> = list.lines().collect();
-        // Also infer from other files what the directory must contain. The `parts` file is missing if release 0.3.0
-        // created the directory, or if the first start was interrupted.
-        if self.has(DATA_SERVER_ID)? || self.read(LOG)?.contains("This node is LEADER") {
+        // The `parts` file is missing if release 0.3.0 created the directory, or if the first start was interrupted.
+        // So also infer from other files what the directory must contain. The DataServer starts after the MetaServer.
+        let had_data_server = self.has(DATA_SERVER_ID)? || self.has(OWNING_CLUSTER)?;
+        if had_data_server || list.is_empty() && self.is_from_before_parts()? {
             needed.push(IDENTITY);
         }
         if self.has(IDENTITY)? {
@@ -215,6 +216,18 @@ impl Directory {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether release 0.3.0, which wrote no `parts` file, has run in this directory. It generated keys, and a
+    /// `config.yaml` with absolute paths. Later releases write [`CONFIG_DIR`] instead.
+    fn is_from_before_parts(&self) -> io::Result<bool> {
+        // An operator may copy the settings and keys of a lost server into the new directory of a restore.
+        if self.has(RESTORING)? {
+            return Ok(false);
+        }
+        let config = self.read(CONFIG)?;
+        let has_old_config = config.starts_with(STANDALONE_TITLE) && !config.contains(CONFIG_DIR);
+        Ok(has_old_config && (self.has(SECRET)? || self.has(CREDENTIALS)?))
     }
 
     /// Checks that `blocks/` and `meta/` belong to the same cluster, and that `secrets.key` exists.
@@ -427,4 +440,87 @@ logging: {{ file: \"{CONFIG_DIR}/minfs.log\" }}
 security: {{ dir: \"{CONFIG_DIR}/security\" }}
 "
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LEADER: &str = "INFO ✓ This node is LEADER\n";
+
+    fn generated_config(dir: &str) -> String {
+        format!("{STANDALONE_TITLE}\ndatabase: {{ dir: \"{dir}/meta\" }}\n")
+    }
+
+    /// Returns whether a directory with these files is refused because its metadata is missing. Asserts that the log
+    /// file makes no difference.
+    fn lacks_metadata(files: &[(&str, &str)]) -> bool {
+        let verdicts = [None, Some("rotated\n"), Some(LEADER)].map(|log| {
+            let top = tempfile::tempdir().unwrap();
+            for (name, content) in files.iter().copied().chain(log.map(|log| (LOG, log))) {
+                let path = top.path().join(name);
+                fs::create_dir_all(path.parent().unwrap()).unwrap();
+                fs::write(path, content).unwrap();
+            }
+            let dir = Directory {
+                top: top.path().to_owned(),
+                path: top.path().to_owned(),
+                at_rest: AtRest::default(),
+                warnings: Vec::new(),
+                lock: None,
+            };
+            let refusal = dir.check_parts(true).err().map(|error| error.to_string());
+            assert!(
+                refusal.iter().all(|said| *said == dir.missing(IDENTITY)),
+                "{refusal:?}"
+            );
+            refusal.is_some()
+        });
+        assert_eq!(verdicts, [verdicts[0]; 3], "{files:?}");
+        verdicts[0]
+    }
+
+    #[test]
+    fn a_directory_that_had_metadata_does_not_start_without_it() {
+        let config = generated_config(CONFIG_DIR);
+        let parts = format!("{CONFIG}\n{IDENTITY}\n");
+        assert!(lacks_metadata(&[(CONFIG, &config), (LIST, &parts)]));
+        assert!(lacks_metadata(&[(CONFIG, &config), (DATA_SERVER_ID, "ds")]));
+        assert!(lacks_metadata(&[(CONFIG, &config), (OWNING_CLUSTER, "cluster")]));
+    }
+
+    #[test]
+    fn a_directory_from_before_the_parts_file_does_not_start_without_both_of_its_disks() {
+        let config = generated_config("/srv/minfs");
+        assert!(lacks_metadata(&[(CONFIG, &config), (SECRET, "secret")]));
+        assert!(lacks_metadata(&[(CONFIG, &config), (CREDENTIALS, "key")]));
+        assert!(!lacks_metadata(&[
+            (CONFIG, &config),
+            (SECRET, "secret"),
+            (IDENTITY, "node")
+        ]));
+    }
+
+    #[test]
+    fn a_directory_that_never_had_metadata_starts() {
+        assert!(!lacks_metadata(&[]));
+        // Either the first start was interrupted, or an operator has prepared the directory.
+        for config in [
+            &generated_config(CONFIG_DIR),
+            "database: { dir: /srv/minfs/meta }",
+        ] {
+            assert!(!lacks_metadata(&[
+                (CONFIG, config),
+                (SECRET, "secret"),
+                (CREDENTIALS, "key")
+            ]));
+        }
+        let copied = generated_config("/srv/minfs");
+        assert!(!lacks_metadata(&[(CONFIG, &copied)]));
+        assert!(!lacks_metadata(&[
+            (CONFIG, &copied),
+            (SECRET, "secret"),
+            (RESTORING, "backup")
+        ]));
+    }
 }
