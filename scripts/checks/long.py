@@ -125,8 +125,8 @@ def all_parts(full: bool) -> dict[str, Part]:
             tools="fuse",
         ),
         "mount-counts": Part(
-            "the Raft log entries that everyday work in a mount costs, with the stricter limits of the release build; it needs an idle machine",
-            ignored(cluster, "mount::work_in_turns"),
+            "the Raft log entries and kernel requests that everyday work in a mount costs, with the release build; it needs an idle machine",
+            ignored(cluster, "mount::everyday_work_takes_few_log_entries"),
             tools="fuse",
         ),
         "mount-power": mount("power losses under a mount", "power", 4, "ext4", "mount::power_loss"),

@@ -1,7 +1,7 @@
 """What everyday work costs in entries of the Raft log, and in requests of the kernel. A round of Raft costs the same whatever it carries.
 
-Each piece of work runs once. A slow machine needs more entries, because a mount sends a batch after LINGER even if the batch is not
-full. So every build has a limit for the entries that this timer does not explain. An optimized build also has a limit for all entries.
+Each piece of work runs once. The counts depend on speed: a mount sends a batch after a short time even if the batch is not full, and
+the kernel's cache expires each second. So the checks that count need the release build, and run only with --counts.
 """
 
 import json
@@ -9,17 +9,14 @@ import os
 import socket
 import sqlite3
 import sys
-import time
 import urllib.request
 
 import programs
-from harness import PROGRAM, Mount, ask, check, differences, ended, local, main, minfs, opened, python, remote, run, sync
+from harness import Mount, ask, check, differences, ended, local, main, minfs, opened, python, remote, run, sync
 from harness import after_back_off, long_check, session_of, until
 
-# In seconds, as in crates/client/src/session/sender.rs.
-LINGER = 0.08
 FILES = 400
-IS_OPTIMIZED = "/debug/" not in PROGRAM
+counting_check = long_check("mount-counts", runs="--counts" in sys.argv)
 
 COMMITS = """
 import sqlite3, sys
@@ -32,11 +29,8 @@ for _ in range(int(sys.argv[2])):
 """
 
 
-def at_most(count, prepare, a, b, *, total, untimed, timed=0.5):
-    """`prepare` gets a new directory in both mounts, and returns work with `count` steps. The limits are entries for each step.
-
-    However slow the machine is, the timer excuses at most `timed` entries.
-    """
+def at_most(count, prepare, a, b, *, entries):
+    """`prepare` gets a new directory in both mounts, and returns work with `count` steps. `entries` is the limit for each step."""
     found = {}
     minfs("mkdir", remote(a / "plain"), remote(a / "quota"))
     minfs("quota", remote(a / "quota"), "--bytes", "10G", "--files", 1_000_000)
@@ -44,14 +38,10 @@ def at_most(count, prepare, a, b, *, total, untimed, timed=0.5):
     for name in ("plain", "quota"):
         work = prepare(a / name, b / name)
         before = ask("log-index")
-        began = time.monotonic()
         work()
         sync(a / name)
-        excused = min((time.monotonic() - began) / LINGER, timed * count)
-        entries = ask("log-index") - before
-        found[name] = {"total": round(entries / count, 3), "untimed": round((entries - excused) / count, 3)}
-        assert found[name]["untimed"] <= untimed, found
-        assert found[name]["total"] <= total or not IS_OPTIMIZED, found
+        found[name] = (ask("log-index") - before) / count
+        assert found[name] <= entries, found
     return json.dumps(found)
 
 
@@ -62,24 +52,32 @@ def source_tree():
 
 
 @check
+def another_mount_sees_all_that_tar_has_extracted(a, b):
+    source = source_tree()
+    run("tar", "-C", source, "-cf", source / "tar", "tree")
+    run("tar", "-C", a, "-xf", source / "tar")
+    assert differences(source / "tree", b / "tree") == []
+
+
+@counting_check
 def tar(a, b):
     source = source_tree()
     run("tar", "-C", source, "-cf", source / "tar", "tree")
     run("tar", "-C", a, "-xf", source / "tar")  # Not counted: a new session needs about five entries to reach full requests.
-    counts = at_most(FILES, lambda here, _: lambda: run("tar", "-C", here, "-xf", source / "tar"), a, b, total=0.1, untimed=0.12)
+    counts = at_most(FILES, lambda here, _: lambda: run("tar", "-C", here, "-xf", source / "tar"), a, b, entries=0.1)
     assert differences(source / "tree", b / "quota/tree") == []
     return counts
 
 
-@check
+@counting_check
 def git_clone(a, b):
     source = source_tree() / "tree"
     for arguments in (["init", "-q"], ["add", "."], ["commit", "-qm", "all"], ["gc", "-q"]):
         programs.git(source, *arguments)
-    return at_most(FILES, lambda here, _: lambda: programs.git(here, "clone", "-q", f"file://{source}"), a, b, total=0.15, untimed=0.15)
+    return at_most(FILES, lambda here, _: lambda: programs.git(here, "clone", "-q", f"file://{source}"), a, b, entries=0.15)
 
 
-@check
+@counting_check
 def rewriting_a_small_file(a, b):
     def prepare(here, there):
         minfs("put", "-", remote(here / "f"))
@@ -92,7 +90,7 @@ def rewriting_a_small_file(a, b):
 
         return work
 
-    return at_most(FILES, prepare, a, b, total=0.2, untimed=0.1)
+    return at_most(FILES, prepare, a, b, entries=0.1)
 
 
 def database(path, journal="delete"):
@@ -116,16 +114,22 @@ def sqlite_from_two_mounts_loses_no_row(a, b):
     commit([a / "db", b / "db"], 25)
 
 
-@long_check("mount-counts", runs="--turns" in sys.argv)
+@check
+def three_sqlite_writers_in_wal_mode_lose_no_row(a, _):
+    database(a / "db", "wal")
+    commit([a / "db"] * 3, 40, "normal")
+
+
+@counting_check
 def sqlite_from_two_mounts(a, b):
     def prepare(here, there):
         database(here / "db")
         return lambda: commit([here / "db", there / "db"], 75)
 
-    return at_most(150, prepare, a, b, total=5, untimed=5)
+    return at_most(150, prepare, a, b, entries=5)
 
 
-@check
+@counting_check
 def sqlite_while_another_mount_has_the_file_open(a, b):
     def prepare(here, there):
         database(here / "db")
@@ -136,19 +140,19 @@ def sqlite_while_another_mount_has_the_file_open(a, b):
 
         return work
 
-    return at_most(200, prepare, a, b, total=4, untimed=3.5, timed=1.5)
+    return at_most(200, prepare, a, b, entries=3.5)
 
 
-@check
+@counting_check
 def three_sqlite_writers_in_wal_mode(a, b):
     def prepare(here, _):
         database(here / "db", "wal")
         return lambda: commit([here / "db"] * 3, 40, "normal")
 
-    return at_most(120, prepare, a, b, total=4, untimed=3.5, timed=1.5)
+    return at_most(120, prepare, a, b, entries=3.5)
 
 
-@check
+@counting_check
 def a_cold_listing(a, b):
     programs.source_tree(a / "tree", FILES)
     listed = run("ls", "-lR", "--time-style=full-iso", ".", cwd=a / "tree")
@@ -157,16 +161,12 @@ def a_cold_listing(a, b):
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     with Mount("--monitoring-port", port, remote(a)) as cold:
-        began = time.monotonic()
         assert run("ls", "-lR", "--time-style=full-iso", ".", cwd=cold.path / "tree") == listed
-        seconds = time.monotonic() - began
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         lines = opener.open(f"http://127.0.0.1:{port}/metrics", timeout=10).read().decode().splitlines()
     requests = sum(int(line.split()[-1]) for line in lines if line.startswith("minfs_mount_operation_seconds_count"))
-    # The kernel's cache expires each second. It may then ask again for the 20 files of the current directory.
-    # The allowance is bounded, so that one more request for each file always fails.
-    assert 0 < requests <= 1.4 * FILES + 20 * min(int(seconds), 5), (requests, seconds)
-    return f"{requests} requests in {seconds:.1f} s"
+    assert 0 < requests <= 1.4 * FILES, requests
+    return f"{requests} requests"
 
 
 main()

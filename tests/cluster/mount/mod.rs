@@ -41,22 +41,21 @@ async fn leases_keep_caches_true() {
     beside_a_gateway("leases.py").await;
 }
 
-/// Other tests would make the mounts slower, and their batches smaller.
+/// Runs the checks that count nothing, and names the others as left out.
 #[tokio::test(flavor = "multi_thread")]
-async fn everyday_work_takes_few_log_entries() {
-    count_log_entries(&[]).await;
+async fn everyday_work_loses_nothing() {
+    everyday_work(&[]).await;
 }
 
-/// Two mounts that write to one SQLite database pass the write lease to each other about every 100 ms. They need few
-/// Raft log entries only if each mount commits several times while it holds the lease. A debug build on a slow machine
-/// cannot commit that fast, so this test needs the release build.
+/// A slow mount sends smaller batches, and commits less often while it holds a write lease. So this test needs the
+/// release build, and no other test may run beside it.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "it needs the release build"]
-async fn work_in_turns_takes_few_log_entries() {
-    count_log_entries(&["--turns"]).await;
+async fn everyday_work_takes_few_log_entries() {
+    everyday_work(&["--counts"]).await;
 }
 
-async fn count_log_entries(arguments: &[&str]) {
+async fn everyday_work(arguments: &[&str]) {
     let _turn = turn();
     let Some(mut site) = site(Setup::unreplicated(), 1).await else {
         return;
