@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{CommandFactory, FromArgMatches};
+use clap::Parser;
 use minfs_daemon::at_rest;
 use minfs_daemon::signals::StopSignals;
 use minfs_dataserver::block_store::BlockStore;
@@ -18,8 +18,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const DISK_THREADS: usize = 64;
 
 fn main() -> ExitCode {
-    let matches = Arguments::command().get_matches();
-    let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let arguments = Arguments::parse();
     minfs_daemon::private::set_umask();
     let encryption = arguments.encryption.clone();
     // Check the encryption key before opening the log file, which may be inside the data directory. A start with a
@@ -47,9 +46,6 @@ fn main() -> ExitCode {
     };
     if let Some(note) = minfs::profile::NOT_OPTIMIZED {
         log::info!("{note}");
-    }
-    for warning in Arguments::warnings(&matches) {
-        log::warn!("{warning}");
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .max_blocking_threads(DISK_THREADS)

@@ -6,14 +6,12 @@
 //!
 //! Each known key is removed from its table when it is read. The keys that are left at the end are unknown.
 
-use std::any::Any;
 use std::collections::{HashMap, HashSet};
-use std::time::Duration;
+use std::error::Error;
 
-use config::{File, FileFormat, Value, ValueKind};
+use config::{File, FileStoredFormat, Format, Value, ValueKind};
 use ipnet::IpNet;
 use minfs_daemon::addresses::{META_SERVER, RAFT};
-use minfs_daemon::values::months_warning;
 use minfs_daemon::yaml::Document;
 use minfs_security::old_clients::parse_network;
 
@@ -121,11 +119,27 @@ pub(super) enum ParseError {
     Problems(Vec<Problem>, Vec<Option<usize>>),
 }
 
+/// YAML as a format of the `config` crate, read by the parser that reads all other YAML files.
+#[derive(Clone, Debug)]
+struct Yaml;
+
+impl Format for Yaml {
+    fn parse(&self, _uri: Option<&String>, text: &str) -> Result<Table, Box<dyn Error + Send + Sync>> {
+        let table: Option<Table> = serde_json::from_value(Document::new(text).value()?)?;
+        Ok(table.unwrap_or_default())
+    }
+}
+
+impl FileStoredFormat for Yaml {
+    fn file_extensions(&self) -> &'static [&'static str] {
+        &["yaml", "yml"]
+    }
+}
+
 /// Reads and validates a configuration.
 pub(super) fn config(text: &str) -> Result<Loaded, ParseError> {
-    let document = Document::new(text);
     let table: Table = config::Config::builder()
-        .add_source(File::from_str(document.text(), FileFormat::Yaml))
+        .add_source(File::from_str(text, Yaml))
         .build()
         .and_then(config::Config::try_deserialize)
         .map_err(|error| ParseError::Yaml(error.to_string()))?;
@@ -134,10 +148,10 @@ pub(super) fn config(text: &str) -> Result<Loaded, ParseError> {
     let Diagnostics {
         mut problems,
         mut obsolete,
-        mut warnings,
     } = diagnostics;
     if !problems.is_empty() {
         problems.sort_by(|a, b| a.key.cmp(&b.key));
+        let document = Document::new(text);
         let lines = problems
             .iter()
             .map(|problem| document.line(&problem.key))
@@ -145,6 +159,7 @@ pub(super) fn config(text: &str) -> Result<Loaded, ParseError> {
         return Err(ParseError::Problems(problems, lines));
     }
     obsolete.sort();
+    let mut warnings = Vec::new();
     if !obsolete.is_empty() {
         let keys = obsolete.join(", ");
         warnings.push(format!(
@@ -231,12 +246,11 @@ fn validate(config: &Config, diagnostics: &mut Diagnostics) {
     }
 }
 
-/// Problems, obsolete keys and warnings found so far.
+/// The problems and obsolete keys found so far.
 #[derive(Default)]
 pub(super) struct Diagnostics {
     problems: Vec<Problem>,
     obsolete: Vec<String>,
-    warnings: Vec<String>,
 }
 
 impl Diagnostics {
@@ -296,7 +310,7 @@ impl Section {
     }
 
     /// Removes a key and reads its value. Returns the default if the key is missing or the value is invalid.
-    pub(super) fn value<T: Any, E: Into<InvalidValue>>(
+    pub(super) fn value<T, E: Into<InvalidValue>>(
         &mut self,
         key: &str,
         default: T,
@@ -306,14 +320,6 @@ impl Section {
         let Some(value) = self.table.remove(key) else {
             return default;
         };
-        if let ValueKind::String(text) = &value.kind
-            && (&default as &dyn Any).is::<Duration>()
-            && let Some(warning) = months_warning(text)
-        {
-            diagnostics
-                .warnings
-                .push(format!("{}: {warning}", self.full_name(key)));
-        }
         read(&value).unwrap_or_else(|invalid| {
             for problem in invalid.into().0 {
                 diagnostics.add(self.full_name(key) + &problem.key, problem.what);

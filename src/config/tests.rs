@@ -774,14 +774,9 @@ logging: { level: "info", file: "./logs/metaServer.log" }
 }
 
 #[test]
-fn a_capital_m_means_months_with_a_warning() {
-    let loaded = parse(&with("history.keep", "2M")).unwrap();
-    assert_eq!(loaded.config, set("history.keep", "2months"));
-    let [warning] = loaded.warnings.as_slice() else {
-        panic!("{:?}", loaded.warnings)
-    };
-    assert!(warning.starts_with("history.keep: `M` in `2M` is ambiguous and means months"));
-    assert!(refusal("backup.every", "30M").contains("means months"));
+fn a_capital_m_is_refused_in_a_duration() {
+    let refusal = refusal("history.keep", "2M");
+    assert!(refusal.contains("history.keep: `2M` is ambiguous"), "{refusal}");
     // This setting is not a duration.
     assert_eq!(set("database.dir", "2M").database.dir, Path::new("2M"));
 }

@@ -153,8 +153,7 @@ pub(super) fn text(value: &Value) -> Result<String, String> {
             Err("has a character in another encoding: save the file as UTF-8".into())
         }
         ValueKind::String(text) => Ok(text.clone()),
-        // Converting this integer or boolean back to a string gives exactly the text in the file. Before parsing,
-        // `Document` has put quotes around all values for which that would not hold.
+        // `Document::value` returns an integer or a boolean only if it is spelled exactly as in the file.
         ValueKind::I64(_) | ValueKind::Boolean(_) => Ok(value.kind.to_string()),
         _ => Err(format!("must be text, is {}", display(value))),
     }

@@ -173,7 +173,7 @@ class Apply(unittest.TestCase):
         condition = "{NumericGreaterThan: {s3:max-keys: 1_000}, Null: {s3:prefix: true}}"
         statement = f"{{Effect: Deny, Principal: '*', Action: 's3:ListBucket', Resource: 'arn:aws:s3:::null', Condition: {condition}}}"
         rules = "Rules:\n      - Status: Enabled\n        Filter: {}\n        Expiration:\n          Days: 0x10"
-        text = f"buckets:\n  null:\n    policy: {{Version: 2012-10-17, Statement: [{statement}]}}\n    lifecycle:\n      {rules}"
+        text = f"buckets:\n  'null':\n    policy: {{Version: 2012-10-17, Statement: [{statement}]}}\n    lifecycle:\n      {rules}"
         changes(site, file(text))
         stored = json.loads(site.s3.get_bucket_policy(Bucket="null")["Policy"])["Statement"][0]["Condition"]
         self.assertEqual(stored, {"NumericGreaterThan": {"s3:max-keys": 1000}, "Null": {"s3:prefix": True}})

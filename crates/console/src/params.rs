@@ -102,7 +102,7 @@ impl Params {
         match times::parse_time(typed, Local::now()).map_err(Failure::invalid)? {
             Some(time) => Ok(client.moment_at(time.timestamp_millis()).await?),
             None => Err(Failure::invalid(format!(
-                "'{typed}' is neither a time nor a snapshot"
+                "'{typed}' is neither a time nor a snapshot. Write a time as 2026-12-24 18:00 UTC"
             ))),
         }
     }

@@ -32,27 +32,30 @@ fn assert_refused<T: Debug>(parse: impl Fn(&str) -> Result<T, String>, rows: &[(
 fn sizes() {
     let rows = [
         (
-            "10G|10g|10GiB|10gib|10GIB|10Gi|10 G|10 GiB| 10G |10\u{a0}GiB|10240M|10737418240",
+            "10G|10g|10GiB|10gib|10GIB|10Gi|10 G|10 GiB| 10G |10240M|10737418240",
             10 * GIB,
         ),
         ("10GB|10 GB|10gb|10gB|10000MB|0.01TB", 10_000_000_000),
         ("1.5G|1.50GiB|1536m", 1536 * MIB),
-        (".5k|0.5K|512|512B|512 bytes|0512", 512),
+        (".5k|0.5K|512|512B|0512", 512),
         ("4K|4k|4KiB|4.K", 4 * KIB),
         ("4kB|4KB", 4000),
         ("1.1K", 1126),
         ("2T", 2 << 40),
         ("3P", 3 << 50),
         ("15E", 15 << 60),
-        ("0|0G|0Y", 0),
+        ("0|0G", 0),
     ];
     assert_meant(parse_bytes, &rows);
     assert_meant(parse_rate, &[("20M|20M/s|20 MiB/s", 20 * MIB)]);
     let refused = [
-        ("1,5G|1,000|1,000 MB", "ambiguous"),
-        ("10Gb|10Mbit|100Mbps", "may mean bits"),
+        ("10Gb|100 Mb", "may mean bits"),
         (
-            "16E|18446744073709551616|1Z|1234567890123456789012345678901234567890",
+            "1,5G|1,000|1,000 MB|10Mbit|100Mbps|1.5B|1Z|512 bytes",
+            "must be a number of bytes",
+        ),
+        (
+            "16E|18446744073709551616|1234567890123456789012345678901234567890",
             "too large",
         ),
         (
@@ -78,10 +81,16 @@ fn durations() {
             Duration::from_secs(5400),
         ),
         ("500ms|500MS|0.5s", Duration::from_millis(500)),
-        ("1M|1mo|1 Month", Duration::from_secs(2_630_016)),
+        ("1month|1 Month", Duration::from_secs(2_630_016)),
     ];
     assert_meant(any_duration, &rows);
-    assert_refused(any_duration, &[("|soon|10|-1s|1,5h|1x", "must be a duration")]);
+    assert_refused(
+        any_duration,
+        &[
+            ("|soon|10|-1s|1,5h|1x", "must be a duration"),
+            ("1M|1h30M", "`m` for minutes"),
+        ],
+    );
 }
 
 fn local(text: &str) -> DateTime<Local> {
@@ -96,63 +105,61 @@ fn times() {
     let rows = [
         ("now|NOW|today|0s", Some(now)),
         (
-            "yesterday|Yesterday|1d|1D|1 day ago|a day ago|24h ago|-1d",
+            "yesterday|Yesterday|1d|1D|1 day ago|24h ago",
             at("2026-12-25 15:00:00"),
         ),
-        ("7D|7d|1w|1W ago|last week|7 Days Ago", at("2026-12-19 15:00:00")),
+        ("7D|7d|1w|1W ago|last week|7 Days ago", at("2026-12-19 15:00:00")),
         ("1h 30m ago|90m|1.5h|90 minutes ago", at("2026-12-26 13:30:00")),
         (
-            "an hour ago|14:00|2pm|2 PM|today 14:00|today at 2:00pm|14:00:00",
+            "1 hour ago|14:00|2pm|2 PM|today 14:00|today 2:00pm|14:00:00",
             at("2026-12-26 14:00:00"),
         ),
+        ("yesterday 12:00|yesterday 12pm", at("2026-12-25 12:00:00")),
         (
-            "yesterday 12:00|yesterday noon|noon yesterday|yesterday at 12pm",
-            at("2026-12-25 12:00:00"),
-        ),
-        (
-            "2026-12-24|2026/12/24|2026.12.24|20261224|24.12.2026|24 Dec 2026|24-dec-2026|Dec 24 2026|December 24, 2026|\
-             2026-12-24 midnight|2026-12-24 12am",
+            "2026-12-24|2026/12/24|24.12.2026|24 Dec 2026|Dec 24, 2026|December 24, 2026|2026-12-24 12am",
             at("2026-12-24 00:00:00"),
         ),
         (
-            "2026-12-24T18:00|2026-12-24 18:00|2026-12-24t18:00:00|2026-12-24  18:00:00.000|2026-12-24_18:00|2026-12-24T18|\
-             20261224T180000|20261224T1800|2026-12-24 6pm|Thu Dec 24 18:00:00 2026",
+            "2026-12-24T18:00|2026-12-24 18:00|2026-12-24t18:00:00|2026-12-24  18:00:00.000|20261224T180000|\
+             2026-12-24 6pm|24.12.2026 18:00|Dec 24, 2026 6:00 PM|Thu Dec 24 18:00:00 2026",
             at("2026-12-24 18:00:00"),
         ),
         (
             "2026-12-24T18:00Z|2026-12-24T18:00:00Z|2026-12-24 18:00z|2026-12-24 18:00 UTC|2026-12-24 18:00:00 utc|\
              2026-12-24T18:00UTC|2026-12-24 19:00 +0100|2026-12-24 19:00:00 +01:00|2026-12-24T19:00+01|2026-12-24T19:00+0100|\
-             2026-12-24 12:30 -0530|2026-12-24T13:00-05:00|2026-12-24 19:00 UTC+1|20261224T180000Z|\
-             2026-12-24 19:00:00 +0100 CET|2026-12-24 18:00:00 +0000 UTC|Thu, 24 Dec 2026 18:00:00 GMT|\
-             Thu Dec 24 18:00:00 UTC 2026|Thu Dec 24 06:00:00 PM UTC 2026|Thu Dec 24 19:00:00 2026 +0100|\
-             @1798135200|1798135200|1798135200000",
+             2026-12-24 12:30 -0530|2026-12-24T13:00-05:00|20261224T180000Z|Thu, 24 Dec 2026 18:00:00 GMT|\
+             Thu, 24 Dec 2026 19:00:00 +0100|Thu Dec 24 19:00:00 2026 +0100|@1798135200|1798135200|1798135200000",
             utc("2026-12-24T18:00:00Z"),
         ),
         (
-            "2026-12-24T18:00:00.123Z|2026-12-24T19:00:00.123+01:00|2026-12-24T18:00:00,123+00:00|@1798135200.123|\
+            "Fri Dec 4 19:00:00 2026 +0100|Fri, 04 Dec 2026 18:00:00 GMT",
+            utc("2026-12-04T18:00:00Z"),
+        ),
+        (
+            "2026-12-24T18:00:00.123Z|2026-12-24T19:00:00.123+01:00|@1798135200.123|\
              2026-12-24 19:00:00.123000000 +0100|20261224T180000.123Z",
             utc("2026-12-24T18:00:00.123Z"),
         ),
-        ("2026-12-24 UTC", utc("2026-12-24T00:00:00Z")),
         (
             "|before-update|10|v1|utc|monday 12:30|25:00|2026-13-01|2026-02-30|24.12.26|12:00 13:00|2026-12-24 18:00 +25|\
-             2026-12-24 18:00 UTC +0100|2026-12-24-final|tomorrow|ago|ü|1tü|+üü",
+             2026-12-24 18:00 UTC +0100|2026-12-24-final|2026-12-24-01|tomorrow|ago|last 2d|ü|1tü|+üü",
+            None,
+        ),
+        // These are ambiguous, or contradict themselves.
+        (
+            "01/02/2026|12/24/2026|24/12/2026 18:00|01-02-2026|01/02/03|2026124T180000Z|2026-12-24 18:00 CST|\
+             Thu, 24 Dec 2026 18:00:00 CST|Thu Dec 24 18:00:00 CET 2026|2026-12-24 19:00 UTC+1|Fri, 24 Dec 2026 18:00:00 GMT",
             None,
         ),
     ];
     assert_meant(|typed| parse_time(typed, now), &rows);
-    let refused = [
-        (
-            "01/02/2026|12/24/2026|24/12/2026 18:00|01-02-2026",
-            "the day or the month",
-        ),
-        (
-            "2026-12-24 18:00 CST|Thu Dec 24 18:00:00 CET 2026",
-            "zones share names",
-        ),
-        ("30M|30M ago|1h30M", "`m` for minutes"),
-    ];
+    let refused = [("30M|30M ago|1h30M", "`m` for minutes")];
     assert_refused(|typed| parse_time(typed, now), &refused);
+    let in_utc = "2026-12-26T23:30:00Z".parse().unwrap();
+    assert_eq!(
+        parse_time("yesterday 18:00 +0100", in_utc),
+        Ok(utc("2026-12-26T17:00:00Z"))
+    );
     assert_eq!(parse_time(&in_message(now.into()), now), Ok(Some(now)));
 }
 

@@ -14,8 +14,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 
 mod document;
+mod untyped;
 
 pub use self::document::Document;
+pub use self::untyped::Untyped;
 
 /// Reads a file of YAML or JSON, in any encoding of [`text_file`].
 ///

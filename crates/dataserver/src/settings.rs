@@ -7,14 +7,14 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{ArgMatches, Parser};
+use clap::Parser;
 use ipnet::IpNet;
 
 use minfs_daemon::addresses::{self, Typed, find_servers, parse_listen, parse_server};
 use minfs_daemon::at_rest::{self, AtRest};
 use minfs_daemon::logging::Logging;
 use minfs_daemon::tuning::Tuning;
-use minfs_daemon::values::{accept_home, months_warning, parse_duration, parse_id};
+use minfs_daemon::values::{accept_home, parse_duration, parse_id};
 use minfs_etcd::DATA_SERVERS;
 use minfs_proto::address::HostPort;
 use minfs_security::old_clients::parse_network;
@@ -201,19 +201,6 @@ pub struct UsageError {
 }
 
 impl Arguments {
-    /// Returns warnings to log about arguments that are valid but probably not what the user meant.
-    pub fn warnings(matches: &ArgMatches) -> Vec<String> {
-        let durations = matches
-            .ids()
-            .filter(|id| matches!(matches.try_get_one::<Duration>(id.as_str()), Ok(Some(_))));
-        let warning = |id: &clap::Id| {
-            let text = matches.get_raw(id.as_str())?.next()?.to_str()?;
-            let flag = id.as_str().replace('_', "-");
-            Some(format!("--{flag}: {}", months_warning(text)?))
-        };
-        durations.filter_map(warning).collect()
-    }
-
     /// Validates the arguments. Also returns the logging settings.
     ///
     /// # Errors
@@ -316,16 +303,6 @@ mod tests {
         let arguments = arguments.map_err(|error| error.to_string())?;
         let settings = arguments.settings().map_err(|error| error.to_string())?;
         Ok(settings.0)
-    }
-
-    #[test]
-    fn a_capital_m_means_months_with_a_warning() {
-        let line = "--data-dir 1M --metaserver a:1 --scrub-interval 1M --rescan-interval 1m";
-        assert_eq!(parse(line).unwrap().scrub_interval.as_secs(), 2_630_016);
-        let command = <Arguments as clap::CommandFactory>::command().no_binary_name(true);
-        let warnings = Arguments::warnings(&command.get_matches_from(line.split(' ')));
-        assert_eq!(warnings.len(), 1, "{warnings:?}");
-        assert!(warnings[0].starts_with("--scrub-interval: `M` in `1M`"));
     }
 
     #[test]

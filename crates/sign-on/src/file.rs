@@ -13,7 +13,7 @@ use serde::Deserialize;
 
 use crate::SignOn;
 use crate::provider::{Provider, is_safe};
-use crate::rules::Rule;
+use crate::rules::{Rule, RuleConfig};
 
 /// How long a request to a provider may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,7 +40,7 @@ struct ProviderConfig {
     userinfo: Option<bool>,
     ca_file: Option<PathBuf>,
     token_file: Option<PathBuf>,
-    rules: Vec<Rule>,
+    rules: Vec<RuleConfig>,
 }
 
 pub(crate) fn read(path: &Path) -> Result<SignOn, String> {
@@ -62,7 +62,7 @@ pub(crate) fn read(path: &Path) -> Result<SignOn, String> {
         ))),
     });
     let mut providers = Vec::<Arc<Provider>>::new();
-    for (name, entry) in entries {
+    for (name, mut entry) in entries {
         let field = format!("providers.{name}");
         let in_field = |field: &str, why: String| {
             failed(format!(
@@ -70,16 +70,17 @@ pub(crate) fn read(path: &Path) -> Result<SignOn, String> {
                 document.with_line(field, &why)
             ))
         };
-        for (index, rule) in entry.rules.iter().enumerate() {
+        let mut rules = Vec::new();
+        for (index, rule) in entry.rules.drain(..).enumerate() {
             let in_rule = |why| {
                 in_field(
                     &format!("{field}.rules[{index}]"),
                     format!("rule {}: {why}", index + 1),
                 )
             };
-            rule.check().map_err(in_rule)?;
+            rules.push(Rule::new(rule, &document).map_err(in_rule)?);
         }
-        let new = provider(path, &name, entry).map_err(|why| in_field(&field, why))?;
+        let new = provider(path, &name, entry, rules).map_err(|why| in_field(&field, why))?;
         if let Some(other) = providers.iter().find(|other| other.issuer == new.issuer) {
             return Err(in_field(
                 &field,
@@ -95,7 +96,7 @@ pub(crate) fn read(path: &Path) -> Result<SignOn, String> {
     })
 }
 
-fn provider(path: &Path, name: &str, entry: ProviderConfig) -> Result<Provider, String> {
+fn provider(path: &Path, name: &str, entry: ProviderConfig, rules: Vec<Rule>) -> Result<Provider, String> {
     // User names have the form `PROVIDER.NAME`. If a provider's name could contain a dot, two providers could produce
     // the same user name.
     if name.contains('.') || check_user_name(name).is_err() {
@@ -112,7 +113,7 @@ fn provider(path: &Path, name: &str, entry: ProviderConfig) -> Result<Provider, 
         );
     }
     let audiences = entry.audiences.or(entry.client_id.clone().map(|id| vec![id]));
-    if entry.rules.is_empty() {
+    if rules.is_empty() {
         return Err("it has no rules, so nobody could sign in".to_owned());
     }
     let (secret_file, secret_variable) = (
@@ -136,7 +137,7 @@ fn provider(path: &Path, name: &str, entry: ProviderConfig) -> Result<Provider, 
         keys_last,
         name_claim: entry.name_claim,
         token: Secret::of(path, "token", entry.token_file.as_deref(), None)?,
-        rules: entry.rules,
+        rules,
         asks_userinfo: entry.userinfo != Some(false),
         http: outbound::Http::new(&url, ca_file, TIMEOUT),
         url,

@@ -2,15 +2,15 @@
 //! This module does no I/O.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use minfs_client::grants::Grants;
 use minfs_client::proto::admin::{ClaimCondition, SignOnProvider, SignOnRule};
 use minfs_client::proto::limits::check_user_name;
 use minfs_client::proto::sign_on::{USERINFO, tag_of_hash};
+use minfs_daemon::yaml::{Document, Untyped};
 use ring::digest::{SHA256, digest};
-use serde::de::{Error, SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
+use serde_json::Value;
 
 use crate::claims::{claim, is_trusted};
 use crate::provider::Provider;
@@ -44,8 +44,15 @@ const OF_ONE_SIGN_IN: [&str; 22] = [
     "kubernetes.io.pod.name",
 ];
 
+/// A rule as the operator's file has it.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+pub(crate) struct RuleConfig {
+    claims: BTreeMap<String, Untyped>,
+    user: Option<String>,
+    grants: Option<Grants>,
+}
+
 pub(crate) struct Rule {
     pub(crate) claims: BTreeMap<String, Patterns>,
     pub(crate) user: Option<String>,
@@ -57,52 +64,49 @@ pub(crate) struct Rule {
 pub(crate) struct Patterns(pub(crate) Vec<String>);
 
 impl Patterns {
+    /// Returns `None` unless `typed` is a value or a list of values.
+    fn new(typed: Value) -> Option<Self> {
+        let values = match typed {
+            Value::Array(values) => values,
+            value => vec![value],
+        };
+        let pattern = |value| match value {
+            Value::String(text) => Some(text),
+            Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
+            Value::Null | Value::Array(_) | Value::Object(_) => None,
+        };
+        values
+            .into_iter()
+            .map(pattern)
+            .collect::<Option<_>>()
+            .map(Patterns)
+    }
+
     /// Returns whether the only value looks like a list. A name from LDAP, such as `cn=a,ou=b`, does not.
     fn may_lack_brackets(&self) -> bool {
         matches!(&self.0[..], [only] if only.contains(',') && !only.contains('='))
     }
 }
 
-impl<'de> Deserialize<'de> for Patterns {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_any(OneOrList)
-    }
-}
-
-struct OneOrList;
-
-impl<'de> Visitor<'de> for OneOrList {
-    type Value = Patterns;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a value, or a list of values")
-    }
-
-    fn visit_str<E: Error>(self, text: &str) -> Result<Patterns, E> {
-        Ok(Patterns(vec![text.to_owned()]))
-    }
-
-    fn visit_bool<E: Error>(self, value: bool) -> Result<Patterns, E> {
-        self.visit_str(&value.to_string())
-    }
-
-    fn visit_i64<E: Error>(self, value: i64) -> Result<Patterns, E> {
-        self.visit_str(&value.to_string())
-    }
-
-    fn visit_u64<E: Error>(self, value: u64) -> Result<Patterns, E> {
-        self.visit_str(&value.to_string())
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Patterns, A::Error> {
-        std::iter::from_fn(|| list.next_element().transpose())
-            .collect::<Result<_, _>>()
-            .map(Patterns)
-    }
-}
-
 impl Rule {
-    pub(crate) fn check(&self) -> Result<(), String> {
+    /// Converts and checks a rule of `document`.
+    pub(crate) fn new(config: RuleConfig, document: &Document) -> Result<Self, String> {
+        let mut claims = BTreeMap::new();
+        for (name, typed) in config.claims {
+            let patterns = Patterns::new(document.value_of(&typed))
+                .ok_or_else(|| format!("the claim {name} needs a value, or a list of values"))?;
+            claims.insert(name, patterns);
+        }
+        let rule = Rule {
+            claims,
+            user: config.user,
+            grants: config.grants,
+        };
+        rule.check()?;
+        Ok(rule)
+    }
+
+    fn check(&self) -> Result<(), String> {
         if self.claims.is_empty() {
             return Err("it has no claims. To admit everybody, name the claim `iss`".to_owned());
         }

@@ -180,6 +180,11 @@ fn a_value_matches_only_as_a_whole() {
     }
     let empty = read("issuer: 'https://a.example', client_id: a, rules: [{ claims: { x: [] }, user: a }]");
     assert!(empty.err().unwrap().contains("is empty"));
+    for value in ["~", "{ a: b }", "[[a]]"] {
+        let rules = format!("rules: [{{ claims: {{ x: {value} }}, user: a }}]");
+        let refused = read(&format!("issuer: 'https://a.example', client_id: a, {rules}"));
+        assert!(refused.err().unwrap().contains("the claim x needs a value"));
+    }
 }
 
 #[test]

@@ -70,7 +70,6 @@ async fn truncate_gives_the_bytes_that_coreutils_gives() {
         "/1P",
         "<7E",
         "<8E",
-        "0Z",
         "1Y",
         "+9223372036854775807",
         "99999999999999999999",

@@ -7,13 +7,12 @@ use clap::Args;
 use minfs_client::Client;
 use minfs_client::files::Files;
 use minfs_daemon::addresses::{DATA_SERVER, parse_server};
-use minfs_daemon::values::{any_duration, check_unambiguous, parse_rate};
+use minfs_daemon::values::{any_duration, parse_rate};
 
 use super::content;
 
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let time = any_duration(text)?;
-    check_unambiguous(text)?;
     if time.is_zero() {
         return Err("must be more than 0".to_string());
     }

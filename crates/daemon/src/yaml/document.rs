@@ -1,13 +1,11 @@
-//! Parses YAML so that values keep the spelling that was typed, and records the line of each field for error messages.
-//!
-//! YAML parsers read `NO` as false, `007` as 7 and `1.10` as 1.1 before they know which type a field expects. So this
-//! module first puts each such word into quotes. A field that expects a number or a boolean then converts the quoted
-//! text.
-
-use std::collections::BTreeSet;
+//! Parses YAML, and records the line of each field for error messages.
 
 use serde::de::DeserializeOwned;
-use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
+use serde_json::Value;
+use serde_saphyr::NonFiniteFloatPolicy;
+use serde_saphyr::granit_parser::{Event, Parser};
+
+use super::Untyped;
 
 /// A YAML text.
 #[derive(Debug, Clone, Default)]
@@ -23,7 +21,7 @@ struct Field {
     name: String,
     /// The last key in the field's name, or an empty string for an item of a list.
     key: String,
-    /// The line and column at which the field begins, both counted from 1, in the text after quotes were added.
+    /// The line and column at which the field begins, both counted from 1.
     at: (usize, usize),
 }
 
@@ -32,45 +30,6 @@ enum Open {
     /// A mapping. The second value is the name of the field whose value comes next, once its key has been read.
     Mapping(String, Option<String>),
     List(String, usize),
-}
-
-/// Returns whether a YAML parser might convert `word` into a value with a different spelling. `null` stays unquoted
-/// only if `may_be_null` is set, that is, when it is a field's value.
-fn needs_quotes(word: &str, may_be_null: bool) -> bool {
-    let is_exact = ["true", "false", ""].contains(&word)
-        || may_be_null && ["null", "Null", "NULL"].contains(&word)
-        || word.parse::<i64>().is_ok_and(|number| number.to_string() == word);
-    !is_exact
-        && word
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"_.+-".contains(&byte))
-}
-
-/// Returns `typed` with quotes around the words that a parser might alter. After a syntax error the rest is copied
-/// unchanged, and the parser that reads the result reports the error.
-fn with_quotes(typed: &str) -> String {
-    let (mut text, mut copied) = (String::new(), 0);
-    // Collect the positions of keys and list items, where `null` is an ordinary word.
-    let starts = BTreeSet::from_iter(fields_of(typed).into_iter().map(|field| field.at));
-    for (event, span) in Parser::new_from_str(typed).map_while(Result::ok) {
-        if let Event::Scalar {
-            value,
-            style: ScalarStyle::Plain { .. },
-            tag: None,
-            ..
-        } = event
-            && let Some(range) = span.byte_range().filter(|range| range.start >= copied)
-            && typed.get(range.clone()) == Some(&value)
-            && needs_quotes(
-                &value,
-                !starts.contains(&(span.start.line(), span.start.col() + 1)),
-            )
-        {
-            text += &format!("{}\"{value}\"", &typed[copied..range.start]);
-            copied = range.end;
-        }
-    }
-    text + &typed[copied..]
 }
 
 fn fields_of(text: &str) -> Vec<Field> {
@@ -115,22 +74,16 @@ fn fields_of(text: &str) -> Vec<Field> {
 }
 
 impl Document {
-    /// Prepares `typed` for parsing. This never fails; syntax errors are reported by [`Document::parse`].
-    pub fn new(typed: &str) -> Document {
-        let text = with_quotes(typed);
+    /// Finds the fields of `text`. This never fails; syntax errors are reported by [`Document::parse`].
+    pub fn new(text: &str) -> Document {
         Document {
-            fields: fields_of(&text),
-            text,
+            text: text.to_owned(),
+            fields: fields_of(text),
         }
     }
 
-    /// Returns the text with the added quotes, which any YAML parser can read. Its line numbers match the original
-    /// text.
-    pub fn text(&self) -> &str {
-        &self.text
-    }
-
-    /// Deserializes the document into a `T`.
+    /// Deserializes the document into a `T`. A `String` gets the text as it was typed, also for `NO` or `007`. For a
+    /// field without a fixed type, use [`Untyped`], because a [`Value`] would turn those words into false and 7.
     ///
     /// # Errors
     /// The message names the field and the line.
@@ -140,6 +93,8 @@ impl Document {
             with_snippet: false,
             coerce_quoted_scalars: true,
             reject_unsupported_tags: true,
+            // `1e999` may be meant as text.
+            non_finite_float_policy: NonFiniteFloatPolicy::PassThrough,
             // Allow many aliases per anchor, because many user entries may refer to one anchor. The limits on the total
             // size still apply.
             budget: serde_saphyr::budget! { enforce_alias_anchor_ratio: false },
@@ -152,16 +107,24 @@ impl Document {
             else {
                 return why;
             };
-            // Remove the column from the message: the added quotes have shifted it.
-            let why = why.replace(
-                &format!("line {}, column {}", at.0, at.1),
-                &format!("line {}", at.0),
-            );
             match self.fields.iter().rfind(|field| field.at <= at) {
                 Some(field) => format!("{}: {why}", field.name),
                 None => why,
             }
         })
+    }
+
+    /// Returns the value of an untyped field of this document, with each word as it was typed.
+    pub fn value_of(&self, field: &Untyped) -> Value {
+        field.value(&self.text)
+    }
+
+    /// Returns the whole document as a value, with each word as it was typed.
+    ///
+    /// # Errors
+    /// Fails as [`Document::parse`] does.
+    pub fn value(&self) -> Result<Value, String> {
+        self.parse().map(|root| self.value_of(&root))
     }
 
     /// Returns the line of the field `name`, such as `raft.peers[1].id`. If that field is missing, returns the line of
@@ -208,20 +171,43 @@ fn is_within(name: &str, above: &str) -> bool {
 mod tests {
     use std::collections::BTreeMap;
 
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
 
     #[test]
     fn words_stay_as_they_were_typed() {
-        let words = "yes NO on Off y True 007 1.10 0x1f 0o7 1e3 +1 -0 1_000 .inf .NaN 99999999999999999999 2012-10-17";
+        let words = "yes NO on Off y True 007 0123 1.10 0x1f 0o7 1e5 1e999 +1 -0 1_000 .inf .NaN 99999999999999999999 \
+                     -99999999999999999999 2012-10-17";
         for word in words.split(' ') {
-            let typed = format!("# ä\nä: &a {word}\nb: [{word}, *a]\n{word}: {{c: {word}}}\n");
-            let expected = json!({"ä": word, "b": [word, word], word: {"c": word}});
-            assert_eq!(Document::new(&typed).parse::<Value>(), Ok(expected));
+            let typed =
+                format!("# ä\nä: &a {word} # b\nb: [{word}, *a]\n{word}: &m {{c: {word}}}\nd: {{<<: *m}}\n");
+            let expected = json!({"ä": word, "b": [word, word], word: {"c": word}, "d": {"c": word}});
+            for text in [
+                typed.clone(),
+                format!("\u{feff}{typed}"),
+                typed.replace('\n', "\r\n"),
+            ] {
+                assert_eq!(Document::new(&text).value().as_ref(), Ok(&expected));
+            }
+            let parsed = Document::new(&format!("{word}: {word}")).parse();
+            assert_eq!(parsed, Ok(BTreeMap::from([(word.to_owned(), word.to_owned())])));
         }
-        let exact = Document::new("[7, -7, true, null, {Null: null}, ~, !!float 1.5]").parse::<Value>();
-        assert_eq!(exact, Ok(json!([7, -7, true, "null", {"Null": null}, null, 1.5])));
+        let exact =
+            Document::new("[7, -7, true, '7', null, {Null: null, a: }, ~, !!int '7', !!str 7]").value();
+        let expected = json!([7, -7, true, "7", "null", {"Null": null, "a": null}, null, 7, "7"]);
+        assert_eq!(exact, Ok(expected));
+        assert_eq!(Document::new("# nothing\n").value(), Ok(Value::Null));
+    }
+
+    #[test]
+    fn a_text_field_refuses_a_missing_value() {
+        for text in ["prefix: #tmp/", "prefix: ~", "prefix: null"] {
+            let why = Document::new(text)
+                .parse::<BTreeMap<String, String>>()
+                .unwrap_err();
+            assert!(why.starts_with("prefix: "), "{why}");
+        }
     }
 
     #[test]
@@ -239,7 +225,7 @@ mod tests {
         let parsed = document.parse::<BTreeMap<String, BTreeMap<String, BTreeMap<String, Vec<u32>>>>>();
         let why = parsed.unwrap_err();
         assert!(
-            why.starts_with("users.bob.uid[1]: ") && why.ends_with("line 4"),
+            why.starts_with("users.bob.uid[1]: ") && why.contains("line 4"),
             "{why}"
         );
         assert_eq!(

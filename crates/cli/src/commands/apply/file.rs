@@ -9,7 +9,7 @@ use minfs_client::keys::{TemporaryKey, is_of_sign_on};
 use minfs_client::proto::limits::{MAX_GROUPS, MAX_KEYS, check_key_id, check_secret, check_user_name};
 use minfs_client::proto::path::CleanPath;
 use minfs_client::{NewKey, Quota};
-use minfs_daemon::yaml::{self, Document, Secret, or_empty};
+use minfs_daemon::yaml::{self, Document, Secret, Untyped, or_empty};
 use minfs_s3::setup::{ActionList, Notification, Quirk, Wanted, truth};
 use serde::Deserialize;
 use serde_json::Value;
@@ -56,12 +56,12 @@ struct BucketEntry {
     quota_files: Option<String>,
     versioning: Option<String>,
     object_lock: Option<bool>,
-    lifecycle: Option<Value>,
+    lifecycle: Option<Untyped>,
     lifecycle_file: Option<PathBuf>,
-    policy: Option<Value>,
+    policy: Option<Untyped>,
     policy_file: Option<PathBuf>,
     notifications: Option<Vec<Notification>>,
-    like_minio: Option<Value>,
+    like_minio: Option<Untyped>,
 }
 
 #[derive(Default, Deserialize)]
@@ -180,7 +180,7 @@ impl Setup {
         // cannot collide with them.
         setup.users.sort_by_key(|user| user.uid.is_none());
         for (name, entry) in buckets {
-            let added = bucket(path, &name, entry.unwrap_or_default())
+            let added = bucket(path, &document, &name, entry.unwrap_or_default())
                 .and_then(|it| setup.add(&format!("{root}/{name}"), format!("buckets.{name}"), it));
             added.map_err(|why| in_entry("bucket", "buckets", &name, why))?;
         }
@@ -262,16 +262,19 @@ fn quirks(typed: Value) -> Result<BTreeSet<Quirk>, String> {
     }
 }
 
-fn bucket(path: &Path, name: &str, entry: BucketEntry) -> Result<Directory, String> {
+fn bucket(path: &Path, document: &Document, name: &str, entry: BucketEntry) -> Result<Directory, String> {
     if !minfs_s3::is_bucket_name(name) {
         return Err(
             "its name must have only letters, digits, -, _ and ., and begin with a letter or a digit"
                 .to_owned(),
         );
     }
-    let document = |name: &str, inline: Option<Value>, file: Option<PathBuf>| match (inline, file) {
+    let value_of = |field: Untyped| document.value_of(&field);
+    let load = |name: &str, inline: Option<Value>, file: Option<PathBuf>| match (inline, file) {
         (Some(_), Some(_)) => Err(format!("{name} and {name}_file exclude each other")),
-        (None, Some(file)) => yaml::read(&yaml::beside(path, &file)).map(|(value, _)| Some(value)),
+        (None, Some(file)) => {
+            yaml::read(&yaml::beside(path, &file)).map(|(root, other)| Some(other.value_of(&root)))
+        }
         (Some(Value::String(text)), None) => {
             let read = serde_json::from_str(&text).map(Some);
             read.map_err(|why| format!("{name} is no JSON ({why}). A file is named in {name}_file"))
@@ -285,8 +288,8 @@ fn bucket(path: &Path, name: &str, entry: BucketEntry) -> Result<Directory, Stri
             "suspended" => Ok(false),
             _ => truth(&word).ok_or(format!("versioning is true or false, and not {word:?}")),
         });
-    let lifecycle = document("lifecycle", entry.lifecycle, entry.lifecycle_file);
-    let policy = document("policy", entry.policy, entry.policy_file);
+    let lifecycle = load("lifecycle", entry.lifecycle.map(value_of), entry.lifecycle_file);
+    let policy = load("policy", entry.policy.map(value_of), entry.policy_file);
     let wanted = Wanted {
         versioning: versioning.transpose()?,
         object_lock: entry.object_lock,
@@ -295,7 +298,7 @@ fn bucket(path: &Path, name: &str, entry: BucketEntry) -> Result<Directory, Stri
         notifications: entry.notifications,
     };
     Ok(Directory {
-        like_minio: entry.like_minio.map(quirks).transpose()?,
+        like_minio: entry.like_minio.map(value_of).map(quirks).transpose()?,
         unreadable_rules: lifecycle.err(),
         unreadable_policy: policy.err(),
         ..Directory::new(entry.quota, entry.quota_files, Some(wanted))?

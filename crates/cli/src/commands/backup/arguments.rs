@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use minfs_backup::Keep;
-use minfs_daemon::values::{any_duration, check_unambiguous};
+use minfs_daemon::values::any_duration;
 
 use crate::shared::options::{Bandwidth, duration};
 
@@ -127,7 +127,7 @@ pub(crate) enum BackupCommand {
 #[derive(Debug, Args)]
 pub(crate) struct Follow {
     /// Keep each step for at least this long
-    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = age)]
+    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = any_duration)]
     pub keep: Duration,
     /// The time between two steps
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration)]
@@ -178,7 +178,7 @@ pub(crate) struct Rules {
     #[arg(long, value_name = "N")]
     keep_monthly: Option<usize>,
     /// Keep all backups that are younger than this, such as 7d
-    #[arg(long, value_name = "DURATION", value_parser = age)]
+    #[arg(long, value_name = "DURATION", value_parser = any_duration)]
     keep_within: Option<Duration>,
 }
 
@@ -193,11 +193,6 @@ impl From<Rules> for Keep {
             ..Keep::default()
         }
     }
-}
-
-fn age(text: &str) -> Result<Duration, String> {
-    check_unambiguous(text)?;
-    any_duration(text)
 }
 
 /// Parses a percentage into a fraction. The `%` sign is required, because `0.5` could mean either a half or half a

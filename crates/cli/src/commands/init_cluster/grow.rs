@@ -309,8 +309,12 @@ fn scheme_in(dir: &Path) -> Option<Scheme> {
 fn settings_of(home: &Path) -> Result<Map<String, Value>, Failure> {
     let yaml = text(&home.join("config.yaml"))?.unwrap_or_default();
     let yaml = yaml.replace("${config_dir}", &home.to_string_lossy());
-    let parsed = Document::new(&yaml).parse::<Map<String, Value>>();
-    let mut settings = parsed.map_err(|error| unfit(home, &format!("config.yaml: {error}")))?;
+    let parsed = Document::new(&yaml).value();
+    let Value::Object(mut settings) =
+        parsed.map_err(|error| unfit(home, &format!("config.yaml: {error}")))?
+    else {
+        return Err(unfit(home, "config.yaml has no settings"));
+    };
     settings.retain(|section, _| !REPLACED.contains(&section.as_str()));
     let factor = settings.entry("cluster").or_insert(Map::new().into())["default_replication"].as_u64();
     let mut of_one_machine = vec![("database", "dir"), ("logging", "file"), ("logging", "record")];
