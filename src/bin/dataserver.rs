@@ -1,14 +1,12 @@
 //! The `dataserver` program: `dataserver --port 8001 --data-dir DIR --metaserver HOST:PORT[,…]`. This file handles
 //! startup and signals; the server is in the crate `minfs_dataserver`.
 
-use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{CommandFactory, FromArgMatches};
 use minfs_daemon::at_rest;
 use minfs_daemon::signals::StopSignals;
-use minfs_dataserver::block_store::BlockStore;
 use minfs_dataserver::{Arguments, DataServer, Settings};
 
 #[global_allocator]
@@ -24,17 +22,10 @@ fn main() -> ExitCode {
     let encryption = arguments.encryption.clone();
     // Check the encryption key before opening the log file, which may be inside the data directory. A start with a
     // wrong key must change nothing there.
-    match encryption.unlock(&arguments.data_dir) {
-        Ok(data) if arguments.unpack => return unpack(&data),
-        Ok(_) => {}
-        Err(error) => {
-            eprintln!("dataserver: {error}");
-            return ExitCode::from(if matches!(error, at_rest::Error::Key(_)) {
-                2
-            } else {
-                1
-            });
-        }
+    if let Err(error) = encryption.unlock(&arguments.data_dir) {
+        eprintln!("dataserver: {error}");
+        let is_bad_key = matches!(error, at_rest::Error::Key(_));
+        return ExitCode::from(if is_bad_key { 2 } else { 1 });
     }
     // Raise the limit of open files, because the DataServer keeps every pack file open.
     minfs_daemon::connections::allow_open_files();
@@ -64,23 +55,6 @@ fn main() -> ExitCode {
         }
         Err(error) => {
             log::error!("cannot start threads: {error}");
-            ExitCode::FAILURE
-        }
-    }
-}
-
-/// Moves each block out of its pack file into a file of its own, so that a release without packs can use the directory.
-fn unpack(data_dir: &Path) -> ExitCode {
-    match BlockStore::open(data_dir, None).and_then(BlockStore::unpack) {
-        Ok(blocks) => {
-            println!(
-                "{blocks} blocks have their own files again; release 0.2.0 can use {}",
-                data_dir.display()
-            );
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            eprintln!("dataserver: {error}");
             ExitCode::FAILURE
         }
     }

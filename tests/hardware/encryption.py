@@ -176,9 +176,11 @@ def killed_at(step, command):
     return subprocess.run(f"{strace} {command}".split(), capture_output=True, check=False).returncode in (-signal.SIGKILL, 128 + signal.SIGKILL)
 
 
-def can_start(name, option):
-    """Only the DataServer of a conversion is asked, which is quick."""
-    return works(f"dataserver --unpack --data-dir {name} {option}")
+def check_start(command):
+    """Starts a DataServer on an encrypted directory, and stops it once it runs."""
+    process = start("d", command)
+    until("it runs", lambda: metric("localhost:11001", "minfs_encrypted") == 1)
+    stop(process)
 
 
 def test_a_conversion_may_be_killed_at_each_step():
@@ -194,7 +196,8 @@ def test_a_conversion_may_be_killed_at_each_step():
         run("cp -a original old")
         is_killed = killed_at(step, f"minfs encrypt old d/new {KEY}")
         assert Path("old/lock/moved").exists() or not Path("d/new/encrypted").exists(), step
-        assert not Path("d/new/converting").exists() or not can_start("d/new", KEY), step
+        if Path("d/new/converting").exists():
+            run(f"timeout 20 dataserver --metaserver localhost:1 --data-dir d/new {KEY}", 1)
         run(f"minfs encrypt old d/new {KEY}")
         run("diff -r -x lock original d/new/encrypted")
         if not is_killed:
@@ -223,11 +226,10 @@ def test_set_up_and_rotation_may_be_killed_at_each_step():
                 Path("d/data/encrypted/proof").write_text("whole")
             killed_at(step, f"timeout 0.5 {server} {keys}")
             remount("d")
-            process = start("d", f"{server} {keys}")
-            until("it runs", lambda: metric("localhost:11001", "minfs_encrypted") == 1)
-            stop(process)
+            check_start(f"{server} {keys}")
             remount("d")
-            assert can_start("d/data", then) and (keys == KEY or Path("d/data/encrypted/proof").read_text() == "whole"), step
+            check_start(f"{server} {then}")
+            assert keys == KEY or Path("d/data/encrypted/proof").read_text() == "whole", step
 
 
 def test_no_link_and_no_directory_above_leads_to_plaintext():

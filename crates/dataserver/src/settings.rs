@@ -51,7 +51,7 @@ pub struct Arguments {
     #[arg(long, value_name = "IP")]
     pub listen: Option<String>,
     /// Addresses of the MetaServers to report to [default: those registered in etcd]
-    #[arg(long, value_name = "HOST:PORT[,…]", required_unless_present_any = ["etcd", "unpack"])]
+    #[arg(long, value_name = "HOST:PORT[,…]", required_unless_present = "etcd")]
     pub metaserver: Option<String>,
     /// Addresses of etcd, to register there and to find the MetaServers
     #[arg(long, value_name = "HOST:PORT[,…]")]
@@ -82,10 +82,6 @@ pub struct Arguments {
     /// log shows the id to use
     #[arg(long, value_name = "CLUSTER")]
     pub return_to: Option<String>,
-    /// Convert all packed small blocks into separate files and exit, so that release 0.2.0 or older can use the data
-    /// directory
-    #[arg(long)]
-    pub unpack: bool,
     /// Log level (error, warn, info, debug, trace), or directives as in RUST_LOG
     #[arg(long, value_name = "LEVEL", default_value = "info")]
     pub log_level: String,

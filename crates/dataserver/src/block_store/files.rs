@@ -261,7 +261,7 @@ fn remove(path: &Path) -> io::Result<bool> {
     }
 }
 
-/// Removes all files in a directory.
+/// Removes all files in a directory. Subdirectories stay: releases 0.3.0 to 0.7.0 have left one in `tmp/` as a marker.
 pub(super) fn clear(folder: &Path) -> io::Result<()> {
     let mut cleared = 0;
     for entry in fs::read_dir(folder).map_err(|e| durable::with_path(folder, &e))? {

@@ -20,11 +20,6 @@ pub(super) enum Kind {
     Corrupt,
 }
 
-/// The name of a marker directory in `tmp/` that keeps releases up to 0.2.0 from starting. Those releases cannot read
-/// packs, so all packed blocks would be reported missing and copied again. At startup they delete every file in `tmp/`,
-/// fail on a directory, and print its name.
-const FOR_FORMER_RELEASES: &str = "this-DataServer-has-packs-and-needs-a-newer-release";
-
 /// The names of the files and subdirectories that belong in a data directory.
 pub(super) const ENTRIES: [&str; 14] = [
     "lock",
@@ -56,20 +51,6 @@ impl Layout {
         Layout {
             blocks: dir.join("blocks"),
             temporary: dir.join("tmp"),
-        }
-    }
-
-    /// Creates the marker that keeps releases without pack support from starting on this directory.
-    pub fn exclude_former_releases(&self) -> io::Result<()> {
-        durable::create_dir_all(&self.temporary.join(FOR_FORMER_RELEASES))
-    }
-
-    /// Removes the marker, so that releases without pack support can use this directory again.
-    pub fn admit_former_releases(&self) -> io::Result<()> {
-        let path = self.temporary.join(FOR_FORMER_RELEASES);
-        match std::fs::remove_dir(&path) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => Err(durable::with_path(&path, &e)),
-            _ => durable::sync_dir(&self.temporary),
         }
     }
 

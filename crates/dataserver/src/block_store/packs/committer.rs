@@ -12,7 +12,6 @@ use minfs_proto::ids::BlockId;
 use super::super::copy;
 use super::super::disk::Disk;
 use super::super::index::{Blocks, Index, Pack, State};
-use super::super::layout::Layout;
 use super::super::write::write_all;
 use super::file::{self, Contents, PackFile, SmallBlockData};
 use super::format::{HEAD, HEADER, Head, PackLocation, record_size};
@@ -275,7 +274,6 @@ impl Committer {
             }
         }
         let folder = self.dir.join(FOLDER);
-        Layout::new(&self.dir).exclude_former_releases()?;
         durable::create_dir_all(&folder)?;
         // Skip numbers whose files exist: a failed attempt to create a pack may have left its file behind.
         while file::path(&folder, self.last + 1).exists() {

@@ -20,7 +20,6 @@
 //! - `format` defines the on-disk format, and `file` reads one pack.
 //! - `committer` is the only writer of packs. It also updates the index entries of packed blocks.
 //! - `compaction` reclaims the space of deleted blocks.
-//! - `unpack` converts all packed blocks into files, for a downgrade to a release without packs.
 //!
 //! Invariants:
 //!
@@ -41,7 +40,6 @@ mod format;
 pub(super) mod fuzzing;
 #[cfg(test)]
 mod tests;
-mod unpack;
 
 use std::collections::VecDeque;
 use std::io;
@@ -60,7 +58,6 @@ pub(super) use self::file::{PackFile, SmallBlockData};
 pub(super) use self::format::PackLocation;
 use super::disk::Disk;
 use super::index::{Blocks, Index, Pack, State};
-use super::layout::Layout;
 
 /// The directory of the packs in a data directory.
 const FOLDER: &str = "packs";
@@ -181,7 +178,6 @@ impl Packs {
         let last = numbers.last().copied().unwrap_or(0);
         let is_writable = disk.failure().is_none();
         if last > 0 && is_writable {
-            Layout::new(dir).exclude_former_releases()?;
             // A killed process may have created or removed a pack without flushing the directory.
             minfs_daemon::durable::sync_dir(&folder)?;
         }

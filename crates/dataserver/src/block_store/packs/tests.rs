@@ -356,35 +356,6 @@ fn a_removed_or_truncated_pack_is_noticed() {
     assert_eq!(open(&crashed(&dir)).counts(), counts);
 }
 
-#[test]
-fn the_release_before_can_use_the_directory_only_after_unpacking() {
-    let (dir, store) = temporary(open);
-    // At a start, releases up to 0.2.0 call this for everything in `tmp`, and end if it fails.
-    let excluded = || {
-        let mut entries = fs::read_dir(dir.path().join("tmp")).unwrap();
-        entries.any(|entry| fs::remove_file(entry.unwrap().path()).is_err())
-    };
-    put(&store, 100, &bytes(3000, 0));
-    assert!(!excluded());
-    for id in 1..=20 {
-        put(&store, id, &bytes(1000, id as u8));
-    }
-    wait(store.delete(BlockId(1))).unwrap();
-    assert!(excluded());
-    store.close();
-    let store = open(&dir);
-    assert!(excluded());
-    assert_eq!(store.unpack().unwrap(), 19);
-    assert!(!excluded() && !dir.path().join(FOLDER).exists());
-    let store = BlockStore::open_with(dir.path(), Some(0), 0, None).unwrap();
-    let good: Vec<u64> = (2..=20).chain([100]).collect();
-    assert_eq!(store.inventory(), inventory(&good, &[]));
-    for id in 2..=20 {
-        assert_eq!(get(&store, id).unwrap(), bytes(1000, id as u8));
-    }
-    assert_eq!(store.rescan().unwrap(), Default::default());
-}
-
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
