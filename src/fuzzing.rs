@@ -5,6 +5,8 @@
 //! regressions. These modules are compiled only for tests or with the feature `fuzzing`, so released servers do not
 //! contain them.
 
+use std::collections::BTreeSet;
+
 use minfs_proto::codec::refused;
 use minfs_proto::dfs;
 use minfs_proto::path::{CleanPath, MAX_NAME_BYTES, MAX_PATH_BYTES};
@@ -157,20 +159,19 @@ fn decoded<M: Message + Default + PartialEq>(message: &[u8]) -> Option<M> {
 
 /// Checks that a block report is stored correctly when it replaces a different, earlier report.
 fn block_reports(heartbeat: &dfs::HeartbeatRequest) {
-    let (sent, corrupt) = (&heartbeat.block_ids_report, &heartbeat.corrupt_block_ids);
+    let sent = &heartbeat.block_ids_report;
     let blocks = sent.numbers();
     let mut report = BlockReport::default();
-    report.replace(&corrupt.clone().into(), blocks.clone());
-    report.replace(sent, corrupt.clone());
-    let is_sound = |[good, bad]: [&BlockSet; 2]| {
+    report.replace(&blocks.iter().map(|block| block / 2).collect());
+    report.replace(sent);
+    let is_sound = |[good, damaged]: [&BlockSet; 2]| {
         blocks.iter().all(|block| good.contains(*block))
-            && bad
-                .iter()
-                .all(|block| !good.contains(block) && corrupt.contains(&block))
+            && good.len() == BTreeSet::from_iter(&blocks).len()
+            && damaged.is_empty()
     };
     assert!(report.blocks().is_some_and(is_sound));
     assert!(
-        report.replace(sent, corrupt.clone()).is_none(),
+        report.replace(sent).is_none(),
         "the same report again changes nothing"
     );
 }

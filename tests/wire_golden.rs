@@ -372,7 +372,6 @@ fn check_what_dataservers_exchange_with_metaservers(goldens: &mut Goldens) {
             free_space: 1 << 35,
             block_ids_report: vec![1, 300, 1 << 62].into(),
             total_capacity: 1 << 42,
-            corrupt_block_ids: vec![7, 300],
             cluster_id: text("c"),
             leaving: true,
             connection: 300,
@@ -390,7 +389,6 @@ fn check_what_dataservers_exchange_with_metaservers(goldens: &mut Goldens) {
             b"\x2a\x0c\x01\xac\x02",                 // 5 block_ids_report, packed: 1, 300,
             b"\x80\x80\x80\x80\x80\x80\x80\x80\x40", // 2^62
             b"\x30\x80\x80\x80\x80\x80\x80\x01",     // 6 total_capacity: 2^42
-            b"\x3a\x03\x07\xac\x02",                 // 7 corrupt_block_ids, packed
             b"\x42\x01c",                            // 8 cluster_id
             b"\x48\x01",                             // 9 leaving
             b"\x50\xac\x02",                         // 10 connection
@@ -905,7 +903,7 @@ fn messages_have_the_contracts_fields_numbers_and_types() {
             "HeartbeatRequest",
             "1: string dataServer_id, 2: string dataServer_addr, 3: uint64 block_count, \
              4: uint64 free_space, 5: repeated uint64 block_ids_report, 6: uint64 total_capacity, \
-             7: repeated uint64 corrupt_block_ids, 8: string cluster_id, 9: bool leaving, 10: uint64 connection, 11: string zone, \
+             8: string cluster_id, 9: bool leaving, 10: uint64 connection, 11: string zone, \
              12: string disk_failure, 13: bool blank, 14: bool assembles, 15: uint64 process",
         ),
         (

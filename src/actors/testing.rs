@@ -273,7 +273,6 @@ pub fn heartbeat(n: u32, blocks: Vec<u64>) -> HeartbeatReceived {
         process: 0,
         id: format!("ds-{n}"),
         addr: format!("host-{n}:800{n}"),
-        corrupt: vec![],
         changes: None,
         blocks: blocks.into(),
         free_space: 1 << 40,

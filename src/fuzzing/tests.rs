@@ -324,7 +324,6 @@ fn requests() -> Vec<Vec<u8>> {
         free_space: 1 << 40,
         block_ids_report: vec![3, 1, 2, 3].into(),
         total_capacity: 1 << 41,
-        corrupt_block_ids: vec![9, 1],
         cluster_id: "c".to_owned(),
         leaving: true,
         connection: 300,

@@ -33,8 +33,6 @@ pub struct HeartbeatRequest {
     pub block_ids_report: BlockIds,
     /// The DataServer's total space, in bytes.
     pub total_capacity: u64,
-    /// The ids of the damaged blocks.
-    pub corrupt_block_ids: Vec<u64>,
     /// The cluster that the blocks belong to. Empty if it is unknown.
     pub cluster_id: String,
     /// Whether the DataServer is stopping, or its connection has ended. Such a message contains no block report. The
@@ -57,13 +55,6 @@ pub struct HeartbeatRequest {
     /// A random id that changes at each start, or 0 if it is not set. It distinguishes a DataServer from a clone that
     /// advertises the same address.
     pub process: u64,
-}
-
-/// The codec of a `repeated uint64`, under the names that the other codecs use.
-mod packed {
-    pub(super) use prost::encoding::uint64::{
-        encode_packed as encode, encoded_len_packed as encoded_len, merge_repeated as merge,
-    };
 }
 
 fn is_set<T: Default + PartialEq>(value: &T) -> bool {
@@ -111,7 +102,6 @@ fields! {
     4 free_space: uint64,
     5 block_ids_report: BlockIds,
     6 total_capacity: uint64,
-    7 corrupt_block_ids: packed,
     8 cluster_id: string,
     9 leaving: bool,
     10 connection: uint64,
@@ -304,8 +294,6 @@ mod tests {
         block_ids_report: Vec<u64>,
         #[prost(uint64, tag = "6")]
         total_capacity: u64,
-        #[prost(uint64, repeated, tag = "7")]
-        corrupt_block_ids: Vec<u64>,
         #[prost(string, tag = "8")]
         cluster_id: String,
         #[prost(bool, tag = "9")]
@@ -333,7 +321,6 @@ mod tests {
                 free_space: heartbeat.free_space,
                 block_ids_report: heartbeat.block_ids_report.numbers(),
                 total_capacity: heartbeat.total_capacity,
-                corrupt_block_ids: heartbeat.corrupt_block_ids,
                 cluster_id: heartbeat.cluster_id,
                 leaving: heartbeat.leaving,
                 connection: heartbeat.connection,
@@ -432,7 +419,6 @@ mod tests {
             id in ".{0,3}", addr in ".{0,3}",
             count in any::<u64>(), free in 0..3u64, total in 0..3u64,
             shift in prop::collection::vec((any::<u64>(), 0..64u32), 0..20),
-            corrupt in prop::collection::vec(any::<u64>(), 0..3),
             cluster_id in ".{0,3}", leaving in any::<bool>(), connection in 0..300u64, zone in ".{0,3}",
             disk_failure in ".{0,3}", blank in any::<bool>(), assembles in any::<bool>(), process in 0..300u64,
         ) {
@@ -443,7 +429,6 @@ mod tests {
                 free_space: free,
                 block_ids_report: shift.iter().map(|(number, by)| number >> by).collect(),
                 total_capacity: total,
-                corrupt_block_ids: corrupt,
                 cluster_id,
                 leaving,
                 connection,

@@ -43,7 +43,7 @@ pub struct BlockChanges {
 }
 
 impl ReportBlocksRequest {
-    /// Encodes a report. The block lists in `heartbeat` must be empty, because `changes` replaces them.
+    /// Encodes a report. The block list in `heartbeat` must be empty, because `changes` replaces it.
     pub fn new(heartbeat: &HeartbeatRequest, changes: &BlockChanges) -> Self {
         let differences = |list: &[u64]| {
             let before = std::iter::once(&0).chain(list);
@@ -63,7 +63,6 @@ impl ReportBlocksRequest {
             digest: changes.digest,
             held: range(&changes.held),
             encryption: None,
-            known_at: Vec::new(),
         }
     }
 

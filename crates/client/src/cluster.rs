@@ -77,16 +77,12 @@ impl Client {
         rpc::heartbeat(self, heartbeat).await
     }
 
-    /// Sends a DataServer's heartbeat with an incremental block report, which lists only the changed blocks. Returns
-    /// `None` if the leader's release does not support incremental reports.
+    /// Sends a DataServer's heartbeat with an incremental block report, which lists only the changed blocks.
     ///
     /// # Errors
     /// Returns [`Error::InvalidArgument`] if the heartbeat has no id or no address.
-    pub async fn report_blocks(&self, report: ReportBlocksRequest) -> Result<Option<ReportBlocksResponse>> {
-        match rpc::report_blocks(self, report).await {
-            Err(error) if error.is_unimplemented() => Ok(None),
-            answer => answer.map(Some),
-        }
+    pub async fn report_blocks(&self, report: ReportBlocksRequest) -> Result<ReportBlocksResponse> {
+        rpc::report_blocks(self, report).await
     }
 
     /// Returns the leader and the followers. Asks one MetaServer after the other until one of them knows a leader.

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use prost::Message;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio_stream::wrappers::TcpListenerStream;
@@ -20,13 +21,17 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
 use minfs_proto::admin::admin_service_server::{AdminService, AdminServiceServer};
+use minfs_proto::admin::reports_server::{Reports, ReportsServer};
 use minfs_proto::admin::*;
 use minfs_proto::dfs::data_server_service_client::DataServerServiceClient;
 use minfs_proto::dfs::meta_server_service_server::{MetaServerService, MetaServerServiceServer};
 use minfs_proto::dfs::write_block_request::Content;
 use minfs_proto::dfs::*;
 use minfs_proto::ids::BlockId;
+use minfs_proto::reports::{BlockChanges, digest_of};
 use minfs_proto::shards::Trailer;
+use minfs_proto::v1;
+use minfs_proto::v1::file_system_server::{FileSystem, FileSystemServer};
 
 use crate::block_store::{BlockStore, CHUNK, Checksums};
 
@@ -55,6 +60,8 @@ pub async fn eventually(what: &str, mut fact: impl AsyncFnMut() -> bool) {
 pub struct MetaServerState {
     /// All accepted heartbeats.
     pub heartbeats: Vec<(Instant, HeartbeatRequest)>,
+    /// The blocks that each DataServer has reported.
+    lists: BTreeMap<String, BlockList>,
     /// The copy and delete orders to send, each with the id of the DataServer that receives it in its next heartbeat
     /// response.
     pub orders: Vec<(String, Command)>,
@@ -67,6 +74,55 @@ pub struct MetaServerState {
     /// If set, this server acts as a follower and rejects heartbeats. The inner value is the leader's address to
     /// redirect to, if any.
     pub refers_to: Option<Option<String>>,
+}
+
+impl MetaServerState {
+    fn last_heartbeat(&self, id: &str) -> Option<HeartbeatRequest> {
+        let mut heartbeats = self.heartbeats.iter().rev();
+        heartbeats
+            .find(|(_, beat)| beat.data_server_id == id)
+            .map(|(_, beat)| beat.clone())
+    }
+}
+
+/// What a test MetaServer knows about the blocks of one DataServer.
+#[derive(Debug, Default)]
+struct BlockList {
+    /// For each block, whether it is damaged.
+    blocks: BTreeMap<u64, bool>,
+    /// Whether `blocks` matches the digest in the last report.
+    is_in_step: bool,
+}
+
+impl BlockList {
+    /// Applies a report. Returns where the DataServer must go on listing its blocks, if this list is incomplete.
+    fn apply(&mut self, changes: BlockChanges) -> Option<u64> {
+        if let Some(page) = &changes.page {
+            self.blocks.retain(|block, _| !page.contains(block));
+        }
+        for block in changes.gone {
+            self.blocks.remove(&block);
+        }
+        self.blocks
+            .extend(changes.good.into_iter().map(|block| (block, false)));
+        self.blocks
+            .extend(changes.corrupt.into_iter().map(|block| (block, true)));
+        let digests = self
+            .blocks
+            .iter()
+            .map(|(block, is_damaged)| digest_of(*block, *is_damaged));
+        self.is_in_step = digests.fold(0, u64::wrapping_add) == changes.digest;
+        if self.is_in_step {
+            return None;
+        }
+        Some(changes.page.map_or(0, |page| page.end().wrapping_add(1)))
+    }
+
+    fn is(&self, good: &[u64], corrupt: &[u64]) -> bool {
+        let good = good.iter().map(|block| (*block, false));
+        let corrupt = corrupt.iter().map(|block| (*block, true));
+        self.is_in_step && self.blocks == good.chain(corrupt).collect()
+    }
 }
 
 /// A test MetaServer with its own port. Dropping it acts like `kill -9`.
@@ -84,9 +140,9 @@ impl MetaServer {
         let addr = listener.local_addr().unwrap().to_string();
         let state = Arc::<Mutex<MetaServerState>>::default();
         let services = tonic::transport::Server::builder()
-            .add_service(
-                MetaServerServiceServer::new(Handler(state.clone())).max_decoding_message_size(64 << 20),
-            )
+            .add_service(MetaServerServiceServer::new(Handler(state.clone())))
+            .add_service(ReportsServer::new(Handler(state.clone())))
+            .add_service(FileSystemServer::new(Handler(state.clone())))
             .add_service(AdminServiceServer::new(Handler(state.clone())));
         let (stop, stopped) = oneshot::channel::<()>();
         // With its own runtime, the tasks of all its connections end with the server.
@@ -117,18 +173,15 @@ impl MetaServer {
 
     /// The last heartbeat of the DataServer `id`.
     pub fn last_heartbeat(&self, id: &str) -> Option<HeartbeatRequest> {
-        let state = self.state();
-        let mut heartbeats = state.heartbeats.iter().rev();
-        heartbeats
-            .find(|(_, beat)| beat.data_server_id == id)
-            .map(|(_, beat)| beat.clone())
+        self.state().last_heartbeat(id)
     }
 
     /// Waits until `id` reports exactly these blocks.
     pub async fn reported(&self, id: &str, good: &[u64], corrupt: &[u64]) -> HeartbeatRequest {
         until(&format!("{id} reports {good:?} and {corrupt:?}"), async || {
-            let beat = self.last_heartbeat(id)?;
-            (beat.block_ids_report.numbers() == good && beat.corrupt_block_ids == corrupt).then_some(beat)
+            let state = self.state();
+            let list = state.lists.get(id)?;
+            state.last_heartbeat(id).filter(|_| list.is(good, corrupt))
         })
         .await
     }
@@ -173,8 +226,8 @@ macro_rules! unsupported {
 }
 
 #[tonic::async_trait]
-impl MetaServerService for Handler {
-    async fn heartbeat(&self, request: Request<HeartbeatRequest>) -> Answer<HeartbeatResponse> {
+impl Reports for Handler {
+    async fn report_blocks(&self, request: Request<ReportBlocksRequest>) -> Answer<ReportBlocksResponse> {
         let mut state = self.0.lock().unwrap();
         if let Some(leader) = &state.refers_to {
             let mut status = Status::unavailable("not the leader");
@@ -185,17 +238,68 @@ impl MetaServerService for Handler {
             }
             return Err(status);
         }
-        let beat = request.into_inner();
+        let (beat, changes) = request.into_inner().into_parts().unwrap();
+        let list_from = state
+            .lists
+            .entry(beat.data_server_id.clone())
+            .or_default()
+            .apply(changes);
         let (given, kept): (Vec<_>, Vec<_>) = std::mem::take(&mut state.orders)
             .into_iter()
             .partition(|(id, _)| *id == beat.data_server_id);
         state.orders = kept;
         state.heartbeats.push((Instant::now(), beat));
-        Ok(Response::new(HeartbeatResponse {
+        let answer = HeartbeatResponse {
             commands: given.into_iter().map(|(_, command)| command).collect(),
             cluster_id: state.cluster_id.clone(),
             ..HeartbeatResponse::default()
+        };
+        Ok(Response::new(ReportBlocksResponse {
+            answer: answer.encode_to_vec(),
+            list_from,
+            ..ReportBlocksResponse::default()
         }))
+    }
+
+    unsupported! {
+        offer_blocks(OfferBlocksRequest) -> OfferBlocksResponse;
+    }
+}
+
+#[tonic::async_trait]
+impl FileSystem for Handler {
+    async fn locate_patched(&self, _: Request<v1::Block>) -> Answer<v1::Block> {
+        Err(Status::not_found("no file has the block"))
+    }
+
+    type ListStream = BoxStream<v1::ListPage>;
+    type HistoryStream = BoxStream<v1::HistoryPage>;
+    type WatchStream = BoxStream<v1::WatchPage>;
+
+    unsupported! {
+        change(v1::ChangeRequest) -> v1::ChangeResponse;
+        stat(v1::StatRequest) -> v1::Node;
+        list(v1::ListRequest) -> Self::ListStream;
+        locate(v1::LocateRequest) -> v1::LocateResponse;
+        locate_each(v1::LocateEachRequest) -> v1::LocateEachResponse;
+        locate_page(v1::LocatePageRequest) -> v1::LocatePageResponse;
+        renew_ticket(v1::Block) -> v1::Block;
+        history(v1::HistoryRequest) -> Self::HistoryStream;
+        list_snapshots(v1::ListSnapshotsRequest) -> v1::ListSnapshotsResponse;
+        list_objects(v1::ListObjectsRequest) -> v1::ListObjectsResponse;
+        list_versions(v1::ListObjectsRequest) -> v1::ListVersionsResponse;
+        stat_version(v1::StatVersionRequest) -> v1::ObjectVersion;
+        watch(v1::WatchRequest) -> Self::WatchStream;
+        change_in_session(v1::SessionRequest) -> v1::ChangeResponse;
+        renew_session(v1::RenewSessionRequest) -> v1::RenewSessionResponse;
+    }
+}
+
+#[tonic::async_trait]
+impl MetaServerService for Handler {
+    /// Accepts the notice of a DataServer that stops.
+    async fn heartbeat(&self, _: Request<HeartbeatRequest>) -> Answer<HeartbeatResponse> {
+        Ok(Response::new(HeartbeatResponse::default()))
     }
 
     async fn get_leader(&self, _: Request<GetLeaderRequest>) -> Answer<GetLeaderResponse> {

@@ -228,8 +228,8 @@ pub fn admission(known: &DataServer, servers: &[DataServer], view: &LeaderView) 
     })
 }
 
-/// Returns the blocks and shards in `report` that may belong to this cluster. Shards are left out if the DataServer is
-/// too old to serve them.
+/// Returns the blocks and shards in `report` that may belong to this cluster. Shards are left out if the DataServer
+/// cannot serve them.
 pub fn own_part(report: &BlockSet, known: &DataServer) -> BlockSet {
     let Some(BlockId(from)) = known.own_from else {
         return BlockSet::default();

@@ -105,15 +105,14 @@ impl BlockReport {
 
     /// Replaces all blocks with a full list from the DataServer, and returns what changed. The running time grows with
     /// the length of the list.
-    pub fn replace(&mut self, blocks: &BlockIds, corrupt: Vec<u64>) -> ReportChange {
-        let (list, corrupt) = (Some(blocks.digest()), sorted(corrupt));
-        if list == self.last_list && self.corrupt.iter().eq(corrupt.iter().copied()) {
+    pub fn replace(&mut self, blocks: &BlockIds) -> ReportChange {
+        let list = Some(blocks.digest());
+        if list == self.last_list {
             return ReportChange::default();
         }
         (self.last_list, self.is_in_step, self.next_page) = (list, true, 0);
         self.edit(&BlockChanges {
             good: sorted(blocks.numbers()),
-            corrupt,
             page: Some(0..=u64::MAX),
             ..BlockChanges::default()
         })
@@ -193,7 +192,7 @@ mod tests {
             (vec![], 0, vec![2, 4], vec![]),
             (vec![u64::MAX, 0], 2, vec![], vec![0, u64::MAX]),
         ] {
-            let change = report.replace(&sent.clone().into(), vec![]);
+            let change = report.replace(&sent.clone().into());
             let expected = ReportChange {
                 added,
                 removed,
@@ -215,7 +214,12 @@ mod tests {
             (vec![1], vec![2], vec![2], vec![2], 1),
             (vec![1, 2], vec![2], vec![], vec![], 0),
         ] {
-            let change = report.replace(&blocks.clone().into(), sent.clone());
+            let change = report.edit(&BlockChanges {
+                good: sorted(blocks.clone()),
+                corrupt: sorted(sent.clone()),
+                page: Some(0..=u64::MAX),
+                ..BlockChanges::default()
+            });
             assert_eq!(lists(&report).unwrap()[1], corrupt, "{blocks:?} {sent:?}");
             assert_eq!(change.removed, removed, "{blocks:?} {sent:?}");
             assert_eq!(change.corrupted, corrupted, "{blocks:?} {sent:?}");

@@ -191,7 +191,7 @@ impl Handler<HeartbeatReceived> for DataServersActor {
         {
             last = view.report(known.server).cloned().unwrap_or_default();
         }
-        let is_short = received.blocks.encoded_bytes() + received.corrupt.len() <= SHORT_LIST;
+        let is_short = received.blocks.encoded_bytes() <= SHORT_LIST;
         let read = move || (Heartbeat::take(&mut received, last, at), received);
         if is_short {
             return self.take(read(), ctx);

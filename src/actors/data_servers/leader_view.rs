@@ -118,10 +118,7 @@ impl Heartbeat {
             Some((process, changes)) => Report::Changes(process, changes),
             None => Report::List {
                 before: last.digest(),
-                change: last.replace(
-                    &std::mem::take(&mut received.blocks),
-                    std::mem::take(&mut received.corrupt),
-                ),
+                change: last.replace(&std::mem::take(&mut received.blocks)),
                 after: last,
             },
         };

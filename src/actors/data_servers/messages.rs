@@ -40,11 +40,9 @@ pub struct HeartbeatReceived {
     pub id: String,
     /// The `host:port` at which the DataServer can be reached. It is never an unspecified address such as `0.0.0.0`.
     pub addr: String,
-    /// The full list of the DataServer's blocks, still encoded as it was sent.
+    /// The full list of a Go DataServer's blocks, still encoded as it was sent.
     pub blocks: BlockIds,
-    /// The damaged blocks.
-    pub corrupt: Vec<u64>,
-    /// A report of changes, which replaces `blocks` and `corrupt`: the number that identifies the DataServer's process,
+    /// A report of changes, which replaces `blocks`: the number that identifies the DataServer's process,
     /// and the blocks that changed.
     pub changes: Option<(u64, BlockChanges)>,
     /// The free disk space, in bytes.

@@ -111,6 +111,8 @@ async fn admit(backend: &Arc<Backend>, call: &Call, request: &mut HeartbeatReque
         );
         return Err(Refusal::permission_denied(why).into());
     }
+    // The port for old clients refuses `LocatePatched`, without which a DataServer cannot assemble or rebuild a block.
+    request.assembles &= !call.is_from_old_client;
     copies::check_position(backend, call).await?;
     if !call.is_forwarded() {
         // Leave the connection number at 0 for a shutdown notice, so that it counts regardless of which connection
@@ -146,7 +148,6 @@ async fn take(
     let heartbeat = HeartbeatReceived {
         id: request.data_server_id,
         blocks: request.block_ids_report,
-        corrupt: request.corrupt_block_ids,
         changes: changes.map(|changes| (request.process, changes)),
         free_space: request.free_space,
         total_capacity: request.total_capacity,

@@ -383,10 +383,6 @@ impl<'v, 'e> Locator<'v, 'e> {
             if able.iter().any(is_present) {
                 able.retain(is_present);
             }
-            // Prefer DataServers that support wide blocks, because only they can assemble every patched block.
-            if able.iter().any(|server| server.assembles_wide) {
-                able.retain(|server| server.assembles_wide);
-            }
             // After a start, a DataServer that is away counts as alive for a while, but has sent no block report.
             let has_reported = |server: &DataServer| {
                 let reported = self.replica_map.and_then(|map| map.server(server.server));

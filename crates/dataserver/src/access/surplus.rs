@@ -24,7 +24,7 @@ use crate::block_store::BlockStore;
 const INTERVAL: Duration = Duration::from_millis(500);
 const BUSY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The pause after a failed query. It is long because an old MetaServer may not support the call at all.
+/// The pause after a failed query. It is long, because the check is not urgent.
 const AFTER_FAILURE: Duration = Duration::from_secs(10);
 
 /// The longest time that a disk write is assumed to take. A block is registered before it reaches the disk, so its

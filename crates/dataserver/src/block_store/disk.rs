@@ -27,7 +27,7 @@ use rustix::io::Errno;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{sleep, timeout};
 
-use super::index::{Blocks, Inventory};
+use super::index::Blocks;
 use super::layout::Layout;
 
 /// The file in the data directory that a probe writes.
@@ -257,19 +257,6 @@ impl Disk {
             state.given_up.extend(blocks.iter().map(|block| block.0));
             self.blocks.changed();
         }
-    }
-
-    /// Returns the full list of blocks to report to the leader, and the disk failure that was taken into account, if
-    /// any.
-    pub fn report(&self) -> (Inventory, Option<DiskFailure>) {
-        let mut inventory = self.blocks.index().inventory();
-        let state = self.state();
-        if let Some(failure) = &state.failure {
-            for list in [&mut inventory.good, &mut inventory.corrupt] {
-                list.retain(|block| failure.readable && !state.given_up.contains(block));
-            }
-        }
-        (inventory, state.failure.clone())
     }
 
     /// Returns the blocks that changed since the last call. With `list_from`, adds one page of the full list, starting

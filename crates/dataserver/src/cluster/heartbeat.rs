@@ -23,7 +23,7 @@
 //!
 //! The changes in a failed report are sent again. Any other loss shows up as a wrong digest, and costs one full
 //! listing. Blocks that are queued for deletion are already reported as gone, so the leader never relies on a replica
-//! that is about to disappear. A leader of release 0.4.0 does not support these reports, and always gets the full list.
+//! that is about to disappear.
 //!
 //! Invariant: orders are executed only if they come from the cluster that owns the blocks, and not from an outdated
 //! copy of that cluster.
@@ -37,11 +37,11 @@ use minfs_client::{self as client, Client, Options, Source};
 use minfs_proto::admin::{Condition, ReportBlocksRequest, Role};
 use minfs_proto::dfs::{HeartbeatRequest, HeartbeatResponse};
 use minfs_proto::heartbeat::{LACKS_SERVED_STATE, holder_of_id};
-use minfs_proto::old_servers::OldServers;
 use minfs_security::Tls;
 use minfs_security::tickets::TicketKeys;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
+use tonic::Code;
 
 use super::orders::Orders;
 use super::rewrite::Rewriter;
@@ -81,26 +81,19 @@ pub(crate) struct HeartbeatSchedule {
 impl HeartbeatSchedule {
     /// The delay between a change and its report, because more changes often follow at once.
     const SETTLE_TIME: Duration = Duration::from_millis(200);
-    /// The minimum time between two heartbeats. `MIN_INTERVAL_MANY` applies to full reports of more than
-    /// [`Self::MANY_BLOCKS`] blocks.
+    /// The minimum time between two heartbeats.
     const MIN_INTERVAL: Duration = Duration::from_millis(500);
-    const MIN_INTERVAL_MANY: Duration = Duration::from_secs(2);
-    const MANY_BLOCKS: usize = 100_000;
 
     pub fn new(interval: Duration) -> HeartbeatSchedule {
         HeartbeatSchedule { interval }
     }
 
     /// Returns when the next heartbeat is due. `last` is the time of the previous heartbeat, and `changed` is the time
-    /// of the first change since then. `blocks` is the size of the last report if it was a full one, and otherwise 0.
-    pub fn next(&self, last: Instant, changed: Option<Instant>, blocks: usize) -> Instant {
+    /// of the first change since then.
+    pub fn next(&self, last: Instant, changed: Option<Instant>) -> Instant {
         let regular = last + self.interval;
-        let gap = match blocks > Self::MANY_BLOCKS {
-            true => Self::MIN_INTERVAL_MANY,
-            false => Self::MIN_INTERVAL,
-        };
         match changed {
-            Some(changed) => regular.min((changed + Self::SETTLE_TIME).max(last + gap)),
+            Some(changed) => regular.min((changed + Self::SETTLE_TIME).max(last + Self::MIN_INTERVAL)),
             None => regular,
         }
     }
@@ -117,14 +110,7 @@ struct Reporting {
     /// Whether the leader wants another heartbeat soon, because it has more copy orders or has yet to request the full
     /// list.
     has_more: bool,
-    /// Remembers whether the leader is too old for incremental reports.
-    old: OldServers,
-    /// The number of blocks in the last report, if that was a full report.
-    blocks: usize,
 }
-
-/// The key that stands for the leader in [`Reporting::old`].
-const LEADER: &str = "";
 
 /// The heartbeat task.
 pub(crate) struct HeartbeatSender {
@@ -284,7 +270,7 @@ impl HeartbeatSender {
     async fn pause(&self, last: Instant, reporting: &Reporting, changes: &mut watch::Receiver<u64>) {
         let mut changed = (reporting.has_more || reporting.list_from.is_some()).then_some(last);
         loop {
-            let due = self.schedule.next(last, changed, reporting.blocks);
+            let due = self.schedule.next(last, changed);
             tokio::select! {
                 () = tokio::time::sleep_until(due) => return,
                 change = changes.changed(), if changed.is_none() => match change {
@@ -315,35 +301,27 @@ impl HeartbeatSender {
 
     async fn send(&self, client: &Client, reporting: &mut Reporting) -> client::Result<HeartbeatResponse> {
         let space = self.space().await;
-        let sent = async {
-            match self.send_changes(client, space, reporting).await? {
-                Some(answer) => Ok(answer),
-                None => self.send_all(client, space, reporting).await,
-            }
-        };
+        let sent = self.send_changes(client, space, reporting);
         // The client has its own, shorter timeout. This outer timeout is only a safeguard.
         let answer = timeout(HEARTBEAT_TIMEOUT * 3, sent).await;
         let answer = answer.map_err(|_| client::Error::Unavailable("no answer".to_owned()))??;
         // Record the log position only if the response is from our own cluster.
-        let is_own = self.owning_cluster.accepts(&answer.cluster_id);
-        match is_own && !self.served.advance(&answer.cluster_id, &answer.position) {
-            true => Err(client::Error::Denied(LACKS_SERVED_STATE.to_owned())),
-            false => Ok(answer),
+        if self.owning_cluster.accepts(&answer.cluster_id) {
+            self.served.advance(&answer.position);
         }
+        Ok(answer)
     }
 
-    /// Sends an incremental block report. Returns `None` if the leader supports only full reports.
+    /// Sends an incremental block report.
     async fn send_changes(
         &self,
         client: &Client,
         space: Space,
         reporting: &mut Reporting,
-    ) -> client::Result<Option<HeartbeatResponse>> {
+    ) -> client::Result<HeartbeatResponse> {
         let list_from = reporting.list_from.take();
-        (reporting.is_listing, reporting.has_more, reporting.blocks) = (false, false, 0);
-        if reporting.old.contains(LEADER) {
-            return Ok(None);
-        }
+        reporting.is_listing = false;
+        reporting.has_more = false;
         let (mut changes, failure) = self.store.disk().take_changes(list_from, &self.orders.doomed());
         reporting.sequence += 1;
         changes.sequence = reporting.sequence;
@@ -352,11 +330,8 @@ impl HeartbeatSender {
 
             ..ReportBlocksRequest::new(&self.heartbeat(space, failure), &changes)
         };
-        let answer = client.report_blocks(request).await;
-        let Some(answer) = answer.inspect_err(|_| self.store.disk().report_again(&changes))? else {
-            reporting.old.add(LEADER);
-            return Ok(None);
-        };
+        let answer = client.report_blocks(request).await.map_err(explain_old_release);
+        let answer = answer.inspect_err(|_| self.store.disk().report_again(&changes))?;
         // Send the next page immediately only if the listing advances. If it restarts, pause first, so that a fault
         // cannot cause a busy loop.
         reporting.is_listing = answer.list_from > list_from;
@@ -365,24 +340,7 @@ impl HeartbeatSender {
         // Otherwise a client could rewrite a block that was just converted to shards.
         self.states.set_coded_below(answer.coded_below);
         let malformed = || client::Error::Unavailable("the answer to a heartbeat is malformed".to_owned());
-        answer.heartbeat().ok_or_else(malformed).map(Some)
-    }
-
-    async fn send_all(
-        &self,
-        client: &Client,
-        space: Space,
-        reporting: &mut Reporting,
-    ) -> client::Result<HeartbeatResponse> {
-        let (inventory, failure) = self.store.disk().report();
-        reporting.blocks = inventory.good.len();
-        let heartbeat = HeartbeatRequest {
-            block_count: inventory.good.len() as u64,
-            block_ids_report: inventory.good.into(),
-            corrupt_block_ids: inventory.corrupt,
-            ..self.heartbeat(space, failure)
-        };
-        client.heartbeat(heartbeat).await
+        answer.heartbeat().ok_or_else(malformed)
     }
 
     /// Builds a heartbeat request without a block report.
@@ -535,6 +493,22 @@ fn is_from_outdated_state(error: &client::Error) -> bool {
     error.to_string().contains(LACKS_SERVED_STATE)
 }
 
+/// Names the cause if the MetaServers do not know block reports at all.
+fn explain_old_release(error: client::Error) -> client::Error {
+    match error {
+        client::Error::Server {
+            code: Code::Unimplemented,
+            message,
+        } => client::Error::Server {
+            code: Code::Unimplemented,
+            message: format!(
+                "the MetaServers take no block reports ({message}): upgrade them to the release of this DataServer"
+            ),
+        },
+        other => other,
+    }
+}
+
 /// Tells the leader that the DataServer at `addr` is stopping. If the leader knows this id at another address, it
 /// reports a conflict to operators instead.
 pub(crate) async fn sign_off(client: impl Future<Output = client::Result<Client>>, id: String, addr: String) {
@@ -606,13 +580,11 @@ mod tests {
         let schedule = HeartbeatSchedule::new(Duration::from_secs(5));
         let last = Instant::now();
         let at = |millis| last + Duration::from_millis(millis);
-        assert_eq!(schedule.next(last, None, 0), at(5000));
-        assert_eq!(schedule.next(last, Some(at(0)), 0), at(500));
-        assert_eq!(schedule.next(last, Some(at(1000)), 0), at(1200));
-        assert_eq!(schedule.next(last, Some(at(4900)), 0), at(5000));
-        assert_eq!(schedule.next(last, Some(at(1000)), 100_001), at(2000));
-        assert_eq!(schedule.next(last, Some(at(3000)), 100_001), at(3200));
+        assert_eq!(schedule.next(last, None), at(5000));
+        assert_eq!(schedule.next(last, Some(at(0))), at(500));
+        assert_eq!(schedule.next(last, Some(at(1000))), at(1200));
+        assert_eq!(schedule.next(last, Some(at(4900))), at(5000));
         let quick = HeartbeatSchedule::new(Duration::from_millis(100));
-        assert_eq!(quick.next(last, Some(at(0)), 100_001), at(100));
+        assert_eq!(quick.next(last, Some(at(0))), at(100));
     }
 }

@@ -528,7 +528,7 @@ impl Shared {
         let located = match self.assembler.locate(block, ticket).await {
             Ok(located) => located,
             Err(status) if status.code() == Code::Unavailable => return Err(status),
-            // The leader is of a release that seals no blocks, or the block is not in a file.
+            // The block is not in a file, or this DataServer has no certificate and may not ask.
             Err(_) => return Ok(()),
         };
         let others = self.assembler.files()?.stated_checksums(located.block()).await;
@@ -603,7 +603,7 @@ impl Shared {
         let located = match self.assembler.locate(number.whole(), wanted.ticket.clone()).await {
             Ok(located) => located,
             Err(status) if status.code() == Code::Unavailable => return Err(status),
-            // The leader is of a release that seals no blocks, or the block is not in a file.
+            // The block is not in a file, or this DataServer has no certificate and may not ask.
             Err(_) => {
                 let known = self
                     .states

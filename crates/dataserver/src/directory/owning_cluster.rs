@@ -25,7 +25,7 @@ const FORMER_EPOCHS: &str = "former-epochs";
 /// Whether a MetaServer belongs to the cluster that owns the blocks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ClusterCheck {
-    /// The MetaServer belongs to the owning cluster, or is too old to report a cluster id.
+    /// The MetaServer belongs to the owning cluster, or does not know its cluster's id yet.
     Same,
     /// The MetaServer belongs to another cluster. `own` is the id of the cluster that owns the blocks.
     Other { own: String },
@@ -113,8 +113,8 @@ impl OwningCluster {
     }
 
     /// Compares the cluster id `named`, which a MetaServer reported, with the stored id. Stores `named` if no id is
-    /// stored yet, or if it may be a later epoch (a recovery or restore) of the same cluster. Old MetaServers send an
-    /// empty id, which is accepted.
+    /// stored yet, or if it may be a later epoch (a recovery or restore) of the same cluster. A MetaServer that does not
+    /// know its cluster's id yet sends an empty id, which is accepted.
     ///
     /// # Errors
     /// Fails if the name cannot be written to disk. The recorded cluster is then unchanged.

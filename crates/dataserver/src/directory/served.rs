@@ -36,18 +36,11 @@ impl Served {
         self.0.subscribe()
     }
 
-    /// Records the `position` from a response of `cluster`. Returns `false` if the response must be ignored.
-    ///
-    /// That is the case if the response has no position although this cluster has sent one before. The sender is then
-    /// an old release, which cannot read the current state, so it must be running on an outdated data directory.
-    pub fn advance(&self, cluster: &str, position: &str) -> bool {
-        if position.is_empty() {
-            return !self.0.borrow().starts_with(&format!("{cluster} "));
-        }
-        if *self.0.borrow() != position {
+    /// Records the `position` from a heartbeat response. A leader that does not know its cluster's id yet sends none.
+    pub fn advance(&self, position: &str) {
+        if !position.is_empty() && *self.0.borrow() != position {
             self.0.send_replace(position.to_owned());
         }
-        true
     }
 
     /// Saves the position to disk whenever it changes. Never returns.
@@ -68,19 +61,5 @@ impl Served {
             tokio::time::sleep(INTERVAL).await;
         }
         std::future::pending().await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_epoch_that_has_named_a_position_must_go_on_naming_one() {
-        let served = Served::open(tempfile::tempdir().unwrap().path());
-        assert!(served.advance("c", ""));
-        assert!(served.advance("c", "c 1 5 ab"));
-        assert!(!served.advance("c", ""));
-        assert!(served.advance("c.7", ""));
     }
 }

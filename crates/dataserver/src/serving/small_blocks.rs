@@ -362,7 +362,7 @@ impl SmallBlocks {
         join_all(blocks.into_iter().map(|block| self.forward_alone(addr, block))).await
     }
 
-    /// Forwards one block with `WriteBlock`, to a DataServer that is too old for the batch service `Blocks`.
+    /// Forwards one block with `WriteBlock`, to a Go DataServer, which lacks the batch service `Blocks`.
     async fn forward_alone(&self, addr: &str, block: NewBlock) -> Result<(), Failure> {
         let peer = self.0.peers.get(addr);
         let peer = peer.map_err(|invalid| Failure::Replica(invalid.to_string()))?;

@@ -42,7 +42,7 @@ async fn changes_are_reported_soon_and_together() {
     }
     let all: Vec<u64> = (1..=20).collect();
     let beat = meta.reported(a.server.id(), &all, &[]).await;
-    assert_eq!((beat.data_server_addr.as_str(), beat.block_count), (a.addr(), 20));
+    assert_eq!(beat.data_server_addr, a.addr());
     // The regular heartbeat is minutes away, so changes triggered all of these. They keep the minimum
     // interval.
     let heartbeats = meta.state().heartbeats.len() as u32;

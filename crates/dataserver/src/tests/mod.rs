@@ -315,8 +315,7 @@ async fn a_damaged_block_is_reported_and_replaced() {
     assert!(got.len() < 700_000 && data.starts_with(&got));
     assert_eq!(a.read(7).await, Err(Code::DataLoss));
     // The report comes soon, before the next regular heartbeat.
-    let beat = meta.reported(a.server.id(), &[], &[7]).await;
-    assert_eq!(beat.block_count, 0);
+    meta.reported(a.server.id(), &[], &[7]).await;
 
     meta.order(a.server.id(), Action::CopyBlock, 7, &[b.addr()]);
     // A change triggers the next heartbeat, whose answer has the order.

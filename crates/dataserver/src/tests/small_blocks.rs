@@ -118,7 +118,7 @@ async fn a_block_that_fails_does_not_harm_the_others() {
     meta.reported(a.server.id(), &[1], &[3]).await;
 }
 
-/// An older DataServer that lacks the batch service for small blocks.
+/// A Go DataServer, which lacks the batch service for small blocks.
 async fn old_server(dir: &Path) -> (String, BlockStore) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let listening = listener.local_addr().unwrap();

@@ -67,7 +67,7 @@ impl OwnAddress {
 pub(crate) struct Peers {
     own_address: Arc<OwnAddress>,
     channels: Channels,
-    /// The peers that are too old to support the batch service for small blocks.
+    /// The Go DataServers among the peers, which lack the batch service for small blocks.
     pub old: OldServers,
     /// The cluster's DataServers. Clients may ask this server to connect only to these addresses.
     pub members: Members,

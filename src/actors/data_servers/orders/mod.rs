@@ -53,9 +53,9 @@ pub const MIN_COPY_BYTES: u64 = 256 << 10;
 /// MiB/s, or 17 small blocks per second.
 pub const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The timeout for repairing a shard with a `Deliver` order, after which the shard is ordered again. It is short
-/// because DataServers of version 0.5.0 do not carry out such orders. A conversion gets the longer [`COPY_TIMEOUT`],
-/// because a DataServer slows conversions down in favour of its clients.
+/// The timeout for repairing a shard with a `Deliver` order, after which the shard is ordered again. It is short,
+/// because the block lacks redundancy meanwhile. A conversion gets the longer [`COPY_TIMEOUT`], because a DataServer
+/// slows conversions down in favour of its clients.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The maximum number of queued copies. Further copies are dropped, and the next plan finds them again.

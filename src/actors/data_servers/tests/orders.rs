@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::testing::removal;
+use minfs_proto::reports::{BlockChanges, digest_of};
 
 impl Harness {
     pub(super) async fn all_reports(&self) -> DataServerReports {
@@ -85,21 +86,36 @@ async fn orders_go_out_in_the_answers_to_heartbeats() {
     assert_eq!(harness.counts().await, (0, 0, 0));
 }
 
+/// The report with the number `sequence`, in which DataServer 1 lists all its blocks.
+fn with_damage(sequence: u64, good: &[u64], corrupt: &[u64]) -> HeartbeatReceived {
+    let of_good = good.iter().map(|block| digest_of(*block, false));
+    let of_corrupt = corrupt.iter().map(|block| digest_of(*block, true));
+    let changes = BlockChanges {
+        sequence,
+        good: good.to_vec(),
+        corrupt: corrupt.to_vec(),
+        page: Some(0..=u64::MAX),
+        digest: of_good.chain(of_corrupt).fold(0, u64::wrapping_add),
+        ..BlockChanges::default()
+    };
+    HeartbeatReceived {
+        changes: Some((1, changes)),
+        ..heartbeat(1, vec![])
+    }
+}
+
 #[actix::test]
 async fn a_damaged_replica_is_no_source_and_can_be_removed() {
     let harness = leader_with_reports().await;
     harness.fsck(1, &[7], vec![removal(1, 8)]).await;
-    let damaged = HeartbeatReceived {
-        corrupt: vec![8, 7, 8],
-        ..heartbeat(1, vec![])
-    };
+    let damaged = |sequence| with_damage(sequence, &[], &[7, 8]);
     // Replicas were damaged after the plan: the surplus one may be needed.
-    assert_eq!(harness.receive(damaged.clone()).await, Ok(vec![]));
+    assert_eq!(harness.receive(damaged(1)).await, Ok(vec![]));
     let report = harness.reports().await.remove(0);
     assert_eq!((report.blocks, report.corrupt), ([].into(), [7, 8].into()));
     assert_eq!(harness.orders_for(2, &[]).await, []);
     harness.gc(1, vec![removal(1, 8)]).await;
-    assert_eq!(harness.receive(damaged).await, Ok(vec![delete(8)]));
+    assert_eq!(harness.receive(damaged(2)).await, Ok(vec![delete(8)]));
 }
 
 #[actix::test]
@@ -235,13 +251,10 @@ async fn the_generation_changes_with_events_that_call_for_upkeep() {
     assert!(!changed(&harness).await, "clients wrote blocks");
     harness.orders_for(1, &[7, 8, 9]).await;
     assert!(changed(&harness).await, "block 10 is lost");
-    let damaged = HeartbeatReceived {
-        corrupt: vec![50],
-        ..heartbeat(1, vec![7, 8, 9])
-    };
-    harness.receive(damaged.clone()).await.unwrap();
+    let damaged = |sequence| with_damage(sequence, &[7, 8, 9], &[50]);
+    harness.receive(damaged(1)).await.unwrap();
     assert!(changed(&harness).await, "block 50 is damaged");
-    harness.receive(damaged).await.unwrap();
+    harness.receive(damaged(2)).await.unwrap();
     assert!(!changed(&harness).await, "already counted");
 
     harness.fsck(1, &[7], vec![]).await;

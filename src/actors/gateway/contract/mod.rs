@@ -139,11 +139,6 @@ impl Reports for MetaService {
         request: Request<ReportBlocksRequest>,
     ) -> Result<Response<ReportBlocksResponse>, Status> {
         let (call, message) = self.0.accept(request);
-        if call.is_from_old_client {
-            return Err(Status::unimplemented(
-                "the port for old clients takes only Heartbeat",
-            ));
-        }
         let answer = heartbeats::receive_changes(&self.0, &call, message).await;
         self.0.respond(&call, answer)
     }

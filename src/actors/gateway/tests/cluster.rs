@@ -171,7 +171,6 @@ async fn the_answer_to_a_heartbeat_has_the_cluster_id() {
     let beat = HeartbeatRequest {
         data_server_id: "ds-1".into(),
         data_server_addr: "h:1".into(),
-        corrupt_block_ids: vec![9, 8],
         ..Default::default()
     };
     rig.with(|neighbour, _| neighbour.cluster_id = None).await;
@@ -183,10 +182,7 @@ async fn the_answer_to_a_heartbeat_has_the_cluster_id() {
         let answer = rig.client.clone().heartbeat(beat.clone()).await.unwrap();
         assert_eq!(answer.into_inner().cluster_id, "c");
     }
-    let (asked, corrupt) = rig
-        .with(|neighbour, _| (neighbour.statuses_asked, neighbour.beats[0].corrupt.clone()))
-        .await;
-    assert_eq!((asked, corrupt), (2, vec![9, 8]));
+    assert_eq!(rig.with(|neighbour, _| neighbour.statuses_asked).await, 2);
 }
 
 #[actix::test]
