@@ -9,7 +9,6 @@
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
-use crate::heartbeat::LACKS_SERVED_STATE;
 use crate::metadata;
 
 /// Why a call has failed, where its status code does not say enough.
@@ -50,8 +49,8 @@ const WORDS: [(FailureKind<'static>, &str); 3] = [
 ];
 
 impl<'a> FailureKind<'a> {
-    /// Returns the cause in the trailer of `status`. If there is no such trailer, derives the cause from the message
-    /// with [`Self::of_text`].
+    /// Returns the cause in the trailer of `status`. A refusal has no such trailer, so its cause comes from
+    /// [`Self::of_text`].
     pub fn of(status: &'a Status) -> Option<Self> {
         match status.metadata().get(metadata::CAUSE) {
             Some(word) => FailureKind::of_word(word.to_str().ok()?),
@@ -80,23 +79,10 @@ impl<'a> FailureKind<'a> {
         status
     }
 
-    /// Derives the cause from a status code and a message, for refusals and for servers of release 0.5.0 or older,
-    /// which send no trailer. Matching on the text is safe: released servers cannot change, and the messages of
-    /// refusals are fixed because they are part of the hashed state.
+    /// Derives the cause of a refusal, which is stored and forwarded as only a status code and a message. Matching on
+    /// the text is safe, because the messages of refusals never change.
     pub fn of_text(code: Code, message: &'a str) -> Option<Self> {
-        let has_any = |parts: &[&str]| parts.iter().any(|part| message.contains(part));
         match code {
-            Code::ResourceExhausted
-                if has_any(&[
-                    "(database.min_free_space)",
-                    "(database.map_size)",
-                    "nodes have disk space",
-                ]) =>
-            {
-                Some(FailureKind::MetadataFull)
-            }
-            Code::ResourceExhausted => has_any(&["disk is nearly full"]).then_some(FailureKind::DiskFull),
-            Code::Unavailable => has_any(&[LACKS_SERVED_STATE]).then_some(FailureKind::OutdatedState),
             Code::PermissionDenied | Code::Unauthenticated => {
                 let is_expired = message.starts_with("the token of ") && message.ends_with(" has expired");
                 is_expired.then_some(FailureKind::TokenExpired)
@@ -145,33 +131,18 @@ mod tests {
     }
 
     #[test]
-    fn the_texts_of_old_servers_and_of_refusals_have_their_causes() {
-        let full = Status::resource_exhausted;
+    fn only_the_texts_of_refusals_have_causes() {
         let in_use = Some(FailureKind::IdInUse {
             id: "d",
             holder: "a:1",
         });
         for (status, cause) in [
-            (
-                full("block 7: the disk is nearly full: 9 bytes are needed"),
-                Some(FailureKind::DiskFull),
-            ),
-            (
-                full(
-                    "the leader's disk is nearly full: 1 MiB free in /a, 2 MiB required (database.min_free_space)",
-                ),
-                Some(FailureKind::MetadataFull),
-            ),
-            (full("too many requests in flight"), None),
+            (Status::resource_exhausted("the disk is nearly full"), None),
             (
                 Status::failed_precondition(id_conflict("d", "a:1", "b:1")),
                 in_use,
             ),
             (Status::failed_precondition(id_awaited("d", "a:1", "b:1")), in_use),
-            (
-                Status::unavailable(LACKS_SERVED_STATE),
-                Some(FailureKind::OutdatedState),
-            ),
             (
                 Status::permission_denied("the token of anna has expired"),
                 Some(FailureKind::TokenExpired),
@@ -188,8 +159,6 @@ mod tests {
     #[test]
     fn no_name_of_a_file_passes_for_a_cause() {
         for status in [
-            Status::not_found("not found: /the disk is nearly full"),
-            Status::unavailable("the state cannot be read: /(database.map_size)"),
             Status::permission_denied("anna has no right to write /the token of anna has expired"),
             refusals::not_empty("the block at byte 7 has too many extents").into(),
         ] {

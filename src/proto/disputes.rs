@@ -1,5 +1,5 @@
-//! Hides the replicas and shards of a disputed block from clients of release 0.6.0 and older. Those clients do not know
-//! `Block::is_disputed`, and would read any replica.
+//! Hides the replicas and shards of a disputed block from ordinary readers. A reader that overlooks `Block::is_disputed`
+//! then fails, instead of delivering bytes that may be wrong. Only code that compares replicas reveals them.
 
 use crate::v1::Block;
 

@@ -16,7 +16,7 @@
 //! - [`refusals`]: the reason and the message of each refused request
 //! - [`causes`]: the causes of failures that a client reacts to, such as a full disk
 //! - [`clock`]: converts the stamps of changes to real times after a server's clock ran ahead
-//! - [`old_servers`]: remembers which servers do not implement a newer call
+//! - [`old_servers`]: remembers which DataServers are the predecessor's
 //! - [`object_keys`]: maps S3 object keys to paths
 //! - [`Rpc`]: lists every call on a MetaServer's client port
 

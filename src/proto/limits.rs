@@ -24,11 +24,10 @@ pub const STREAM_PART: u64 = 1 << 30;
 /// The number of bytes that a client buffers before it allocates blocks for content of unknown size.
 pub const STREAM_START: u64 = STREAM_PART / 64;
 
-/// The maximum number of extents in a patched block that a DataServer of release 0.4.0 can assemble.
+/// The maximum number of extents in a patched block while no DataServer is recorded as able to assemble wide blocks.
 pub const MAX_EXTENTS: usize = 128;
 
-/// The maximum number of extents in a patched block if a DataServer newer than release 0.4.0 is available to assemble
-/// it.
+/// The maximum number of extents in a patched block if a DataServer can assemble wide blocks.
 pub const MAX_WIDE_EXTENTS: usize = 512;
 
 /// The maximum number of stored blocks that one patched block may refer to, from state format 15 on. A write that would

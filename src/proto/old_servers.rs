@@ -1,10 +1,11 @@
-//! Remembers which servers do not know a newer call, so that not every request tries it first.
+//! Remembers which DataServers are the predecessor's, written in Go, so that not every request first tries a call that
+//! they lack.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// After this time the newer call is tried again: the server may have been upgraded.
+/// After this time the newer call is tried again: the server may have been replaced.
 const REMEMBERED: Duration = Duration::from_secs(60);
 
 /// The addresses of the servers that recently answered a newer call with `UNIMPLEMENTED`. Clones share this set.

@@ -2,8 +2,8 @@
 //! (*wording*).
 //!
 //! Servers build refusals with the functions in this module, and [`Reason::of`] recovers the reason from a message.
-//! That is needed where only a code and a text are available: for a refusal that was stored under a request id, or that
-//! comes from a server of release 0.3.0.
+//! That is needed where only a code and a text are available, for example for a refusal that was stored under a
+//! request id.
 //!
 //! **Never change a wording; add a new one instead.** The text of a refusal is part of the hashed state, and released
 //! clients match it.

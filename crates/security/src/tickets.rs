@@ -14,17 +14,13 @@
 //! | 4 | the period, big-endian |
 //! | 16 for each DataServer | the first half of HMAC-SHA256(key, operations and block number) |
 //!
-//! A client's write ticket also has a [`WriteLimit`]. An extra bit in the operations marks such a ticket, and these
-//! fields follow:
+//! A client's write ticket also has a [`WriteLimit`]. An extra bit in the operations marks such a ticket. Its HMACs also
+//! cover the limit, so nobody can change or remove it. The limit follows the HMACs:
 //!
 //! | bytes | content |
 //! |---|---|
-//! | 16 for each DataServer | the first half of HMAC-SHA256(key, operations, block number and the next two fields) |
 //! | 4 | the maximum size of the block in bytes, big-endian |
 //! | 8 | the writer, big-endian |
-//!
-//! Older servers that do not support limits verify the first set of HMACs, and ignore the extra bit and fields. The bit
-//! is signed, so nobody can remove the limit.
 //!
 //! A ticket is valid for the rest of its own period and the whole next period, which is 15 to 30 minutes.
 
@@ -61,8 +57,7 @@ const HEAD: usize = 5;
 /// The bit in the operations that marks a ticket with a [`WriteLimit`].
 const LIMITED: Operations = 8;
 
-/// The length of an encoded [`WriteLimit`] in bytes. It is less than [`TAG`], so older servers do not mistake it for
-/// another HMAC.
+/// The length of an encoded [`WriteLimit`] in bytes.
 const LIMIT: usize = 12;
 
 /// The size limit of a write ticket, and the user to whom the ticket was issued.
@@ -276,10 +271,9 @@ pub fn ticket_to_write<'k>(
     limit: WriteLimit,
     block: u64,
     period: u32,
-    keys: impl IntoIterator<Item = &'k TicketKey> + Clone,
+    keys: impl IntoIterator<Item = &'k TicketKey>,
 ) -> Vec<u8> {
-    let keys = Vec::from_iter(keys.into_iter().map(|key| (block, key)));
-    ticket_to_write_each(limit, period, keys.into_iter())
+    ticket_to_write_each(limit, period, keys.into_iter().map(|key| (block, key)))
 }
 
 /// Creates a write ticket like [`ticket_to_write`] for an erasure-coded block. Each DataServer's key comes with the
@@ -287,13 +281,10 @@ pub fn ticket_to_write<'k>(
 pub fn ticket_to_write_each<'k>(
     limit: WriteLimit,
     period: u32,
-    keys: impl Iterator<Item = (u64, &'k TicketKey)> + Clone,
+    keys: impl Iterator<Item = (u64, &'k TicketKey)>,
 ) -> Vec<u8> {
     let operations = Operation::Read as u8 | Operation::Write as u8 | LIMITED;
-    let mut ticket = head(operations, period, 6 * TAG + LIMIT);
-    for (block, key) in keys.clone() {
-        sign(&mut ticket, &message(operations, block), [key]);
-    }
+    let mut ticket = head(operations, period, 3 * TAG + LIMIT);
     for (block, key) in keys {
         sign(&mut ticket, &limited_message(operations, block, limit), [key]);
     }
@@ -411,7 +402,7 @@ impl TicketKeys {
     }
 
     /// Checks that a ticket allows writing `block` on this DataServer, and returns the ticket's limit. There is no
-    /// limit if tickets are not needed, if the ticket was issued to a server, or if it comes from an older MetaServer.
+    /// limit if tickets are not needed, or if the ticket was issued to a server.
     ///
     /// # Errors
     /// Fails with the same errors as [`Self::check`].

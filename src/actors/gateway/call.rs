@@ -312,11 +312,6 @@ impl Call {
         header(self.metadata.as_ref(), metadata::TOKEN)?.to_str().ok()
     }
 
-    /// Whether the caller says that it is a gateway that acts for no user. Nothing has verified that.
-    pub fn is_by_gateway_itself(&self) -> bool {
-        header(self.metadata.as_ref(), metadata::USER).is_some_and(|user| user == metadata::GATEWAY_ITSELF)
-    }
-
     /// The grants to which a gateway has limited this call.
     pub fn limiting_grants(&self) -> Option<tonic::metadata::BinaryMetadataValue> {
         self.metadata.get_bin(metadata::WITHIN).cloned()

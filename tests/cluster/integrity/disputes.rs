@@ -119,7 +119,7 @@ async fn without_a_checksum_nobody_reads_until_an_operator_decides() {
             "{door:?}"
         );
     }
-    // A client of release 0.6.0 does not know of disputes, so it must find no replica.
+    // A reader that overlooks the dispute must find no replica.
     let located = site.client.locate(PATH).await.unwrap().blocks.pop().unwrap();
     assert!(located.locations.is_empty(), "{located:?}");
     for addr in &block.locations {

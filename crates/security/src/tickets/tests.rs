@@ -155,21 +155,9 @@ fn no_change_of_a_ticket_removes_or_raises_its_limit() {
 }
 
 #[test]
-fn servers_with_and_without_limits_accept_the_tickets_of_each_other() {
+fn a_limited_ticket_is_renewable_and_a_servers_ticket_has_no_limit() {
     let office = office(1);
     let (ticket, now) = (limited(&office), office.period().unwrap());
-    // Verify the ticket as an older server does, which does not support write limits.
-    for id in ["ds-1", "ds-2"] {
-        let TicketKey(key) = office.key(id, now).unwrap();
-        let expected = hmac::sign(&key, &[ticket[0], 0, 0, 0, 0, 0, 0, 0, 7]);
-        assert!(
-            ticket[5..]
-                .as_chunks::<16>()
-                .0
-                .iter()
-                .any(|tag| *tag == expected.as_ref()[..16])
-        );
-    }
     let both = [Operation::Read, Operation::Write];
     assert_eq!(office.recognize(&ticket, 7, ["ds-1"]), Some(both.to_vec()));
     let unlimited = ticket_of(&office, &both, 7, now);

@@ -6,10 +6,10 @@
 use minfs_proto::admin::{
     AddKeyRequest, AddKeyResponse, ChangeUserRequest, ChangeUserResponse, GetKeyRequest, GetKeyResponse,
 };
-use minfs_proto::limits::{MAX_MEMBERSHIP_BYTES, check_secret, is_membership_key};
+use minfs_proto::limits::{check_secret, is_membership_key};
 use minfs_proto::raft::RecordToken;
 use minfs_state::domain::access::{indexes, people};
-use minfs_state::domain::command::{Refusal, Subject, UpkeepOp, UserChange, UserOp};
+use minfs_state::domain::command::{Refusal, UpkeepOp, UserChange, UserOp};
 use minfs_state::domain::state::Right;
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::encoding::user_op_from_proto;
@@ -31,15 +31,13 @@ pub(super) async fn change_user(
     if let UserChange::AddKey { .. } = op.change {
         return Err(Refusal::invalid_argument("a key is added with AddKey").into());
     }
-    // A gateway of release 0.6.0 copies the grants of rules to people's users, and must be able to do so in an upgrade.
     if matches!(
         op.change,
         UserChange::Grant { .. }
             | UserChange::GrantBackup
             | UserChange::LimitS3(_)
             | UserChange::Revoke { .. }
-    ) && !call.is_by_gateway_itself()
-    {
+    ) {
         refuse_for_person(backend, call, &op.user).await?;
     }
     if op.change == UserChange::Delete && op.user.contains('.') {
@@ -105,14 +103,11 @@ pub(super) async fn add_key(
     request: AddKeyRequest,
 ) -> Result<AddKeyResponse, Failure> {
     let AddKeyRequest { user, id, secret } = request;
-    // Single sign-on creates keys with ids of this form, and key ids are unique in the cluster. A user who took such an
-    // id in advance could keep another person from signing in.
-    if is_membership_key(&id) && call.requester.subject != Subject::Anyone {
+    // The secret of a key with such an id would be read as a person's membership.
+    if is_membership_key(&id) {
         return Err(Refusal::invalid_argument("this id is reserved for single sign-on").into());
     }
-    if !(is_membership_key(&id) && (128..=MAX_MEMBERSHIP_BYTES).contains(&secret.len())) {
-        check_secret(&secret).map_err(Refusal::invalid_argument)?;
-    }
+    check_secret(&secret).map_err(Refusal::invalid_argument)?;
     let sealed = backend.secrets()?.seal(&owner_of(&user, &id), &secret)?;
     let change = minfs_proto::admin::SealedKey { id, sealed };
     let change = minfs_proto::admin::user_change::Change::AddKey(change);
