@@ -1,19 +1,15 @@
 #!/usr/bin/env bash
-# Upgrades a running cluster from another release to this one, one server at a time, forward and back, with kills, while
-# clients write and read (tests/cluster/upgrade.rs). No request may fail.
+# Upgrades a running cluster from the last release in CHANGELOG.md to this one, one server at a time, forward and back, with
+# kills, while clients write and read (tests/cluster/upgrade.rs). No request may fail.
 #
-#   scripts/upgrade.sh [REVISION] [-- COMMAND...]
+#   scripts/upgrade.sh [-- COMMAND...]
 #
-# REVISION is release 0.3.0 or a later revision. The default is the last release in CHANGELOG.md. Its programs are built in
-# target/former, which stays for the next run. A COMMAND runs instead of the test, and finds them in MINFS_FORMER_PROGRAMS.
+# The programs of the last release are built in target/former, which stays for the next run. A COMMAND runs instead of the
+# test, and finds them in MINFS_FORMER_PROGRAMS.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 revision="$(sed -n 's/^Commit: `\(.*\)`$/\1/p' CHANGELOG.md | head -n 1)"
-if [[ "${1:--}" != -* ]]; then
-    revision="$1"
-    shift
-fi
 case "$#:${1:-}" in
 0:) set -- cargo test --locked --test cluster upgrade:: -- --ignored --nocapture ;;
 *:--) shift ;;

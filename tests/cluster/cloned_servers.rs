@@ -140,7 +140,7 @@ async fn a_copy_of_a_data_server_stops_also_while_its_original_restarts() {
     logged(&data, 0, &format!("{}: remove that copy", data.addr(1)), 1).await;
     until_named_as_copy(&cluster, &data.addr(1)).await;
 
-    // Release 0.4.0 stores no address. Then the leader names the original.
+    // If the directory has no stored address, the leader names the original.
     let ready = async || {
         crate::support::http::get(&data.monitoring(0), "/ready")
             .await

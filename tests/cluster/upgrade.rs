@@ -105,7 +105,6 @@ async fn the_versions_of_objects_stay_with_their_ids() {
         PathBuf::from(std::env::var_os("MINFS_FORMER_PROGRAMS").expect("scripts/upgrade.sh sets it"));
     let mut cluster = Cluster::new(Setup {
         history: "{ keep: 7d, min_free: 0 }",
-        bootstrap_wait: None,
         ..Setup::with_nodes(1)
     });
     cluster.binary(0, &former.join("metaserver"));
@@ -118,11 +117,6 @@ async fn the_versions_of_objects_stay_with_their_ids() {
     cluster.terminate(0).await;
     cluster.binary(0, &program("metaserver"));
     cluster.start(0);
-    let client = cluster.any_client().await;
-    until("the versions are adopted", EVENTUALLY, async || {
-        (client.stat("/upgraded").await.ok()?.version_files > 0).then_some(())
-    })
-    .await;
     let before = printed(&old, &["former_goes_on", "show"]);
     assert_eq!(before.lines().count(), 17, "{before}");
 
@@ -159,10 +153,8 @@ async fn each_server_changes_its_release_and_no_request_fails() {
     };
 
     let mut cluster = Cluster::new(Setup {
-        // The new release balances the DataServers. At the end, no replica is on its way.
         scheduler: "{ fsck_interval: 1s, gc_interval: 1s }",
         rebalances: true,
-        bootstrap_wait: None,
         ..Setup::default()
     });
     for n in cluster.all() {
@@ -189,7 +181,7 @@ async fn each_server_changes_its_release_and_no_request_fails() {
 
     let begun = Instant::now();
     // Two of three get the new release, one of them by a crash, and both go back. Then all get it. A DataServer changes
-    // with each, and keeps its packs.
+    // with each.
     let steps = [
         (0, &new, false),
         (1, &new, true),

@@ -197,7 +197,7 @@ def test_a_conversion_may_be_killed_at_each_step():
         is_killed = killed_at(step, f"minfs encrypt old d/new {KEY}")
         assert Path("old/lock/moved").exists() or not Path("d/new/encrypted").exists(), step
         if Path("d/new/converting").exists():
-            run(f"timeout 20 dataserver --metaserver localhost:1 --data-dir d/new {KEY}", 1)
+            assert "is not finished" in run(f"dataserver --metaserver localhost:1 --data-dir d/new {KEY}", 2), step
         run(f"minfs encrypt old d/new {KEY}")
         run("diff -r -x lock original d/new/encrypted")
         if not is_killed:

@@ -1,6 +1,6 @@
 """The Debian package in clean roots, each booted with its own systemd.
 
-MINFS_OLD_PACKAGE names the package of an earlier release, to upgrade from. Without it, the same files get a lower version."""
+MINFS_OLD_PACKAGE names the package of the last release, to upgrade from. Without it, the same files get a lower version."""
 
 import os
 import secrets
@@ -72,7 +72,6 @@ class Host(Machine):
 def as_a_user(host, script):
     """Runs the script beside a `minfs server` of anna's own."""
     host("systemd-run --unit=annas --uid=anna --collect minfs server --data /home/anna/data")
-    # An earlier release has no `minfs ready`.
     host.until("curl -fs localhost:12000/ready")
     host(script, user="anna")
     host("systemctl stop annas")

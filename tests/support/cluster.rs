@@ -54,9 +54,6 @@ pub struct Setup {
     pub reads: &'static str,
     /// The value of the setting `raft.election_timeout`.
     pub election_timeout: &'static str,
-    /// The value of the setting `raft.bootstrap_wait`. `None` omits the setting, which is necessary for running an
-    /// older release.
-    pub bootstrap_wait: Option<&'static str>,
     /// The value of the setting `raft.snapshot_interval`.
     pub snapshot_interval: &'static str,
     /// The value of the setting `raft.snapshot_threshold`.
@@ -140,7 +137,6 @@ impl Default for Setup {
             etcd: vec![],
             reads: "linearizable",
             election_timeout: "1s",
-            bootstrap_wait: Some("0s"),
             snapshot_interval: "120s",
             snapshot_threshold: 8192,
             database: "{}",
@@ -266,7 +262,6 @@ impl Cluster {
             etcd,
             reads,
             election_timeout,
-            bootstrap_wait,
             snapshot_interval,
             snapshot_threshold,
             database,
@@ -283,11 +278,6 @@ impl Cluster {
             true => (*scheduler).to_owned(),
             false => scheduler.replacen('{', "{ balance_rate: 0, ", 1),
         };
-        // A former release does not know these keys (tests/cluster/upgrade.rs).
-        let newer = [("backup", backup), ("security", security)];
-        let newer = newer.into_iter().filter(|(_, values)| *values != "{}");
-        let newer: String = newer.map(|(key, values)| format!("{key}: {values}\n")).collect();
-        let wait = bootstrap_wait.map_or_else(String::new, |wait| format!("  bootstrap_wait: {wait}\n"));
         let record = if security == "{}" {
             ""
         } else {
@@ -295,7 +285,8 @@ impl Cluster {
         };
         let text = format!(
             "etcd: {{ endpoints: {etcd:?}, timeout: 1s }}\n\
-             raft:\n  peers:\n{peers}{wait}  \
+             raft:\n  peers:\n{peers}  \
+             bootstrap_wait: 0s\n  \
              election_timeout: {election_timeout}\n  \
              snapshot_interval: {snapshot_interval}\n  \
              snapshot_threshold: {snapshot_threshold}\n\
@@ -304,7 +295,8 @@ impl Cluster {
              cluster: {cluster}\n\
              scheduler: {scheduler}\n\
              history: {history}\n\
-             {newer}\
+             backup: {backup}\n\
+             security: {security}\n\
              logging: {{ level: info, file: \"\"{record} }}\n\
              reads: {reads}\n"
         );

@@ -30,7 +30,7 @@ def begins(site):
     m1("systemctl enable --now minfs-server")
     until("it serves", lambda: succeeds(site.program, *site.options, "ls", "/"))
     site.key = tuple(until("it has a key", lambda: m1("sed -n 's/.* = //p' /var/lib/minfs/server/credentials", code=None).split()))
-    m1.until("curl -fs localhost:12000/ready")
+    m1.until("minfs ready")
     s3 = site.s3()
     for bucket in ["work", "site", "shared", "private", "vault"]:
         s3.create_bucket(Bucket=bucket, ObjectLockEnabledForBucket=bucket == "vault")

@@ -70,7 +70,7 @@ async fn a_write_fails_if_a_bit_flips_while_a_data_server_forwards_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_checksum_of_a_file_of_the_former_release_overrules_its_replicas() {
+async fn the_checksum_of_a_file_overrules_its_unsealed_replicas() {
     const BLOCK: usize = 100_000;
     let _turn = shared_turn();
     let mut site = Site::start(
