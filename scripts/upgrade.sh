@@ -13,7 +13,7 @@ revision="$(sed -n 's/^Commit: `\(.*\)`$/\1/p' CHANGELOG.md | head -n 1)"
 case "$#:${1:-}" in
 0:) set -- cargo test --locked --test cluster upgrade:: -- --ignored --nocapture ;;
 *:--) shift ;;
-*) sed -n '2,/^set/s/^# \{0,1\}//p' "${BASH_SOURCE[0]}" | sed '$d'; exit 2 ;;
+*) sed -n '2,/^set/s/^# \{0,1\}//p' "${BASH_SOURCE[0]}"; exit 2 ;;
 esac
 commit="$(git rev-parse --verify --quiet "$revision^{commit}")" || {
     echo "upgrade.sh: git does not know the revision '$revision'" >&2
