@@ -19,8 +19,8 @@
 //! A range of up to [`MAX_EXACT`] bytes may begin and end anywhere in the block. The server verifies the chunks that cover it, and
 //! sends only the range. A longer range must consist of whole chunks.
 //!
-//! A server that does not know direct reads closes the connection, or answers with a frame of HTTP/2, which cannot be the length of a
-//! block. A server that knows no ranges or no remainders closes the connection, because the ticket seems too long.
+//! A Go DataServer closes the connection, or answers with a frame of HTTP/2, which cannot be the length of a
+//! block.
 
 use std::ops::Range;
 
