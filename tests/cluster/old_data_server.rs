@@ -1,8 +1,10 @@
 //! A DataServer that knows neither encryption nor tickets works in a secured cluster, if the operator names it.
 
-use minfs_proto::admin::Right;
+use minfs_proto::admin::reports_client::ReportsClient;
+use minfs_proto::admin::{ReportBlocksRequest, Right};
 use minfs_proto::dfs::HeartbeatRequest;
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
+use minfs_proto::reports::BlockChanges;
 use minfs_security::old_clients::address_for_old_clients;
 use minfs_security::{Mode, Role};
 use tonic::Code;
@@ -91,7 +93,17 @@ async fn it_takes_serves_and_repairs_blocks_and_gets_no_keys() {
             .ticket_keys,
         []
     );
+    let mut reports = ReportsClient::new(connect(&old_port));
+    let report = |id: &str| ReportBlocksRequest::new(&beat(id), &BlockChanges::default());
+    let answer = reports
+        .report_blocks(report("ds-old"))
+        .await
+        .unwrap()
+        .into_inner();
+    assert_eq!(answer.heartbeat().unwrap().ticket_keys, []);
     for id in ["ds-0", "ds-other"] {
+        let refused = reports.report_blocks(report(id)).await.unwrap_err();
+        assert_eq!(refused.code(), Code::PermissionDenied);
         assert_eq!(
             old_client.heartbeat(beat(id)).await.unwrap_err().code(),
             Code::PermissionDenied

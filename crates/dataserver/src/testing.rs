@@ -268,7 +268,11 @@ impl Reports for Handler {
 
 #[tonic::async_trait]
 impl FileSystem for Handler {
-    async fn locate_patched(&self, _: Request<v1::Block>) -> Answer<v1::Block> {
+    /// Locates no block. So a sealed block never turns out to have other replicas.
+    async fn locate_patched(&self, request: Request<v1::Block>) -> Answer<v1::Block> {
+        if self.0.lock().unwrap().sealed.contains(&request.get_ref().id) {
+            return Err(Status::permission_denied("the replicas are not shown"));
+        }
         Err(Status::not_found("no file has the block"))
     }
 

@@ -220,7 +220,11 @@ mod tests {
                 page: Some(0..=u64::MAX),
                 ..BlockChanges::default()
             });
-            assert_eq!(lists(&report).unwrap()[1], corrupt, "{blocks:?} {sent:?}");
+            assert_eq!(
+                Vec::from_iter(report.corrupt.iter()),
+                corrupt,
+                "{blocks:?} {sent:?}"
+            );
             assert_eq!(change.removed, removed, "{blocks:?} {sent:?}");
             assert_eq!(change.corrupted, corrupted, "{blocks:?} {sent:?}");
         }

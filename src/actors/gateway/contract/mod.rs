@@ -140,7 +140,7 @@ impl Reports for MetaService {
     ) -> Result<Response<ReportBlocksResponse>, Status> {
         let (call, message) = self.0.accept(request);
         let answer = heartbeats::receive_changes(&self.0, &call, message).await;
-        self.0.respond(&call, answer)
+        old_clients::respond(&self.0, &call, answer)
     }
 
     async fn offer_blocks(

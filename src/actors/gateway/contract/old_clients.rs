@@ -3,6 +3,7 @@
 
 use minfs_daemon::connections::Encoded;
 use minfs_proto::address::HostPort;
+use minfs_proto::admin::ReportBlocksResponse;
 use minfs_proto::dfs::{
     GetBlockLocationsResponse, GetClusterInfoResponse, GetLeaderResponse, GetReplicationInfoResponse,
     HeartbeatResponse, MetaServerMsg,
@@ -130,5 +131,13 @@ impl Addresses for HeartbeatResponse {
             translate_all(&mut order.targets, old);
             order.ticket.clear();
         }
+    }
+}
+
+impl Addresses for ReportBlocksResponse {
+    fn translate(&mut self, old: &[String]) {
+        let mut answer = self.heartbeat().unwrap_or_default();
+        answer.translate(old);
+        self.answer = answer.encode_to_vec();
     }
 }
