@@ -204,6 +204,7 @@ impl Node {
         let ports = MembershipPorts {
             is_standalone: standalone,
             space: actors.raft_node.clone().recipient(),
+            outdated: actors.raft_node.clone().recipient(),
             requests,
             removed,
             format: core.format.clone(),

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use actix::Recipient;
 use minfs_state::domain::command::{Caller, UpkeepOp};
-use minfs_state::domain::formats::WITH_KEY_LABELS;
 use minfs_state::domain::state::Key;
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::storage::StateReader;
@@ -66,8 +65,7 @@ async fn record(
         keys.dedup();
         // Most uses that have waited were recorded by the previous command.
         keys.retain(|(name, id)| {
-            let found = state.read(|view| Ok((view.counters()?.format, view.user(name)?)));
-            let Ok((WITH_KEY_LABELS.., Some(user))) = found else {
+            let Ok(Some(user)) = state.read(|view| view.user(name)) else {
                 return false;
             };
             user.keys.iter().any(|key| key.id == *id && is_due(key))

@@ -272,7 +272,6 @@ fn peer_messages_seeds() -> Vec<Vec<u8>> {
     let request = pb::VoteRequest {
         vote: Some(vote),
         last_log_id: Some(id(2, 9)),
-        leadership_transfer: true,
         transferred_by: None,
     };
     let response = pb::VoteResponse {

@@ -23,7 +23,7 @@ use crate::patched_files::whole;
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, Setup, shared_turn, turn};
 use crate::support::minfs::done;
-use crate::support::wait::{until, until_newest_format};
+use crate::support::wait::until;
 
 const PATIENCE: Duration = Duration::from_secs(90);
 
@@ -54,7 +54,6 @@ async fn site_of(
     cluster.secure(Mode::Required);
     cluster.form().await;
     let client = cluster.any_client().await;
-    until_newest_format(&client).await;
     let mut data = DataServers::new(cluster.servers(), 6);
     (0..6).for_each(|n| data.start_secured(n, &cluster, Mode::Required, &arguments(n)));
     data.alive(&client, 6).await;

@@ -122,7 +122,6 @@ async fn no_port_is_locked_by_silent_connections_or_by_a_lack_of_descriptors() {
     })
     .await;
     let data = DataServers::started(&cluster, 1).await;
-    // To raise the format, a node opens a file. The lowered limit below leaves it none of its reserve for that.
     let gateway = gateway(&cluster.servers());
     let (node, s3) = (cluster.node(0), gateway.endpoint.replace("http://", ""));
     let ports = [

@@ -14,7 +14,7 @@ use crate::patched_files::file::{BLOCK, PatchedFile};
 use crate::patched_files::{read_as_old_client, whole};
 use crate::support::blocks::DataServers;
 use crate::support::cluster::{Cluster, Setup, connect, shared_turn};
-use crate::support::wait::{until, until_newest_format};
+use crate::support::wait::until;
 
 const PATIENCE: Duration = Duration::from_secs(90);
 
@@ -40,7 +40,6 @@ async fn every_reader_bears_each_loss_of_two_shards() {
     cluster.secure_with_old_clients(Mode::Required, "[127.0.0.0/8]");
     cluster.form().await;
     let client = cluster.any_client().await;
-    until_newest_format(&client).await;
     cluster.add_user("legacy", "/", Right::Write).await;
     let mut data = DataServers::new(cluster.servers(), 6);
     let options = ["--legacy-networks", "127.0.0.0/8"];

@@ -7,7 +7,7 @@ use crate::support::blocks::{DataServers, content, impatient};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::http::metric;
 use crate::support::minfs::{done, ended, got, minfs, put};
-use crate::support::wait::{eventually, until, until_newest_format};
+use crate::support::wait::{eventually, until};
 
 const HOSTS: [&str; 3] = ["127.0.0.41", "127.0.0.42", "127.0.0.43"];
 
@@ -30,7 +30,6 @@ async fn on_three_hosts(
     (0..3).for_each(|n| cluster.bootstrap(n));
     cluster.complete().await;
     let (data, client) = (DataServers::new(cluster.servers(), 3), cluster.any_client().await);
-    until_newest_format(&client).await;
     (cluster, data, client)
 }
 

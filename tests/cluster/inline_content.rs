@@ -36,8 +36,6 @@ async fn contents_outlive_the_leader_and_reach_data_servers() {
     let mut cluster = Cluster::formed(impatient()).await;
     let mut data = DataServers::started(&cluster, 3).await;
     let leader = cluster.leader().await;
-    // Earlier, they take no contents.
-    cluster.logged(leader, "all MetaServers can read format").await;
     let files = Files::new(cluster.any_client().await, TransferOptions::default());
     let client = files.client();
 

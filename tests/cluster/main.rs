@@ -61,6 +61,7 @@ mod no_quorum;
 mod old_clients_and_the_past;
 mod old_clients_failover;
 mod old_data_server;
+mod outdated_peers;
 mod partial_partition;
 mod patched_blocks;
 mod patched_files;

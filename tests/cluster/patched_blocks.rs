@@ -111,7 +111,6 @@ async fn an_old_client_reads_it_also_after_a_repair() {
     cluster.certify(&["ds-0", "ds-1", "ds-2"].map(|id| (Role::DataServer, id)));
     cluster.secure_with_old_clients(Mode::Required, "[127.0.0.0/8]");
     cluster.form().await;
-    cluster.logged(0, "all MetaServers can read format").await;
     cluster.add_user("legacy", "/", Right::Write).await;
     let (mut data, admin) = (DataServers::new(cluster.servers(), 3), cluster.any_client().await);
     for n in 0..3 {
@@ -171,7 +170,6 @@ async fn extents_need_a_ticket_and_come_in_bounded_pages() {
     let _turn = shared_turn();
     let mut cluster = one_node();
     let _data = DataServers::secured(&mut cluster, 2, &[]).await;
-    cluster.logged(0, "all MetaServers can read format").await;
     let admin = cluster.any_client().await;
     let mut file = File::create(admin.clone()).await;
     let located = until("DataServers assemble", EVENTUALLY, async || {

@@ -19,7 +19,7 @@ use tokio::net::{TcpListener, TcpStream};
 use crate::support::blocks::{DataServers, content, put_bytes};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::requests;
-use crate::support::wait::{eventually, until, until_newest_format};
+use crate::support::wait::{eventually, until};
 
 const BLOCK: usize = 1 << 20;
 const PACKED: usize = 200_000;
@@ -104,7 +104,6 @@ impl Site {
         }
         let client = cluster.any_client().await;
         data.alive(&client, 2).await;
-        until_newest_format(&client).await;
         let options = TransferOptions {
             pause: Duration::from_millis(1),
             ..TransferOptions::default()

@@ -11,7 +11,6 @@ use crate::support::cluster::{Cluster, Setup, shared_turn};
 use crate::support::data_servers::Fleet;
 use crate::support::minfs::{done, got, put};
 use crate::support::requests;
-use crate::support::wait::until_newest_format;
 
 /// An old client's write of one block, through one MetaServer.
 pub struct OldWrite<'a> {
@@ -105,7 +104,6 @@ async fn an_overwrite_in_place_is_refused_and_all_other_writes_work() {
 async fn a_file_that_only_old_data_servers_have_gets_the_md5_of_its_new_bytes() {
     let _turn = shared_turn();
     let cluster = Cluster::formed(Setup::with_nodes(1)).await;
-    until_newest_format(&cluster.any_client().await).await;
     let fleet = Fleet::start(&cluster, 2).await;
     for bytes in [b"old", b"new"] {
         let write = OldWrite::begin(&cluster, 0, "/file", bytes.len()).await;

@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 
 use crate::support::cluster::Port;
 use crate::support::http;
-use crate::support::wait::{until, until_newest_format};
+use crate::support::wait::until;
 
 pub const EVENTUALLY: Duration = Duration::from_secs(60);
 
@@ -101,7 +101,6 @@ async fn serve(
         data.push(DataServer::start(settings).await.unwrap());
     }
     let client = connect(&addr, Options::default()).await;
-    until_newest_format(&client).await;
     until("three DataServers", EVENTUALLY, async || {
         let known = client.upkeep().await.ok()?.data_servers;
         let ready = known.iter().filter(|server| server.alive && !server.blank);

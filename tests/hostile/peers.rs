@@ -195,7 +195,6 @@ fn good(rng: &mut StdRng) -> (&'static str, Vec<u8>) {
             let request = VoteRequest {
                 vote: Some(vote(rng)),
                 last_log_id: any_log_id(rng),
-                leadership_transfer: rng.random(),
                 transferred_by: None,
             };
             (RAFT[n - 1], request.encode_to_vec())

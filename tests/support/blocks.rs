@@ -17,7 +17,7 @@ use tempfile::TempDir;
 
 use super::cluster::{Cluster, EVENTUALLY, Port, Setup};
 use super::process::{Logged, Running, processor_time, program};
-use super::wait::{until, until_newest_format};
+use super::wait::until;
 
 /// Returns a configuration with short timeouts, so that a DataServer is declared lost after seconds instead of minutes.
 /// The cluster keeps no history, so the blocks of deleted files are removed soon.
@@ -66,7 +66,6 @@ impl DataServers {
 
     /// Starts `count` DataServers. Waits until the leader counts all of them as alive.
     pub async fn started(cluster: &Cluster, count: usize) -> DataServers {
-        until_newest_format(&cluster.any_client().await).await;
         let beside_the_cluster = TempDir::new_in(cluster.dir().parent().unwrap()).unwrap();
         let mut all = DataServers::in_dir(beside_the_cluster, cluster.servers(), count);
         for n in 0..count {
@@ -87,7 +86,6 @@ impl DataServers {
         cluster.certify(&ids.chain(others.iter().copied()).collect::<Vec<_>>());
         cluster.secure(Mode::Required);
         cluster.form().await;
-        until_newest_format(&cluster.any_client().await).await;
         for n in 0..count {
             all.start_secured(n, cluster, Mode::Required, &[]);
         }

@@ -31,7 +31,7 @@ use tonic::transport::Channel;
 use super::process::{self, Logged, Running, Signal, processor_time, program};
 #[allow(unused_imports, reason = "not every test program takes turns")]
 pub use super::turns::{Turn, shared_turn, turn};
-use super::wait::{eventually, until, until_newest_format};
+use super::wait::{eventually, until};
 
 /// How long a test waits for a condition that the cluster should reach by itself. The limit is generous because the
 /// machine may be busy.
@@ -230,7 +230,9 @@ impl Cluster {
     pub async fn formed(setup: Setup) -> Cluster {
         let mut cluster = Cluster::new(setup);
         cluster.form().await;
-        until_newest_format(&cluster.any_client().await).await;
+        // This changes nothing, but it is answered only after the leader's first entry, which raises the format.
+        let abandon = minfs_client::Operation::Abandon(Default::default());
+        cluster.any_client().await.change(abandon).await.unwrap();
         cluster
     }
 
@@ -342,12 +344,8 @@ impl Cluster {
             path: path.to_owned(),
             right: right.into(),
         };
-        // Users need a format that all members have agreed on.
-        until("users", EVENTUALLY, async || {
-            let user = Change::Add(NewUser::default());
-            client.change_user(name, user).await.ok()
-        })
-        .await;
+        let user = Change::Add(NewUser::default());
+        client.change_user(name, user).await.unwrap();
         client.change_user(name, Change::Grant(grant)).await.unwrap();
     }
 

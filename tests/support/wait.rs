@@ -3,8 +3,6 @@
 
 use std::time::{Duration, Instant};
 
-use minfs_client::Error;
-
 use super::cluster::EVENTUALLY;
 
 /// Calls `fact` until it returns `Some`, and returns that value. If the time limit `bound` passes first, panics with
@@ -23,20 +21,4 @@ pub async fn until<T>(what: &str, bound: Duration, mut fact: impl AsyncFnMut() -
 /// Waits until `fact` is true, for at most [`EVENTUALLY`].
 pub async fn eventually(what: &str, mut fact: impl AsyncFnMut() -> bool) {
     until(what, EVENTUALLY, async || fact().await.then_some(())).await;
-}
-
-/// Waits until a new cluster uses the newest format. Before that, it stores no CRC-32C, for example.
-pub async fn until_newest_format(client: &minfs_client::Client) {
-    // It changes nothing, and older formats do not have it.
-    let abandon = minfs_client::Operation::Abandon(Default::default());
-    let bound = Duration::from_secs(60);
-    until("the newest format", bound, async || {
-        match client.change(abandon.clone()).await {
-            // The servers of an older release do not know the operation.
-            Ok(_) | Err(Error::InvalidArgument(_)) => Some(()),
-            Err(Error::Server { code, .. }) => (code == tonic::Code::Unimplemented).then_some(()),
-            Err(_) => None,
-        }
-    })
-    .await;
 }

@@ -334,16 +334,10 @@ impl RaftService for RaftServer {
     }
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
-        let message = self.checked(request)?;
-        let is_transfer = message.leadership_transfer;
-        let mut request: VoteRequest<TypeConfig> = FromProto::from_proto(message).map_err(malformed)?;
+        let request: VoteRequest<TypeConfig> =
+            FromProto::from_proto(self.checked(request)?).map_err(malformed)?;
         self.check_term(request.vote)?;
         let ours = self.raft.metrics().borrow_watched().vote;
-        // A candidate of release 0.6.0 does not say which leader has asked for the transfer. It was the leader of the
-        // term before the candidate's.
-        if is_transfer && ours.leader_id.term + 1 == request.vote.leader_id.term {
-            request.leadership_transfer_from.get_or_insert(ours);
-        }
         // Only the leader to which this node has granted its lease can release it from that lease.
         if request.leadership_transfer_from != Some(ours) {
             sleep_until(self.votes_from).await;

@@ -13,11 +13,10 @@ use minfs_proto::raft as pb;
 use minfs_proto::shards::Scheme;
 use prost::Message;
 
-use crate::domain::command::Command;
+use crate::domain::command::{Command, Op, UpkeepOp};
 use crate::domain::state::{BlockRun, Erasure, ServerMode, ServerStatus};
 
 mod buckets;
-mod command_formats;
 mod commands;
 mod leases;
 mod mounts;
@@ -30,7 +29,6 @@ pub use self::buckets::{
     bucket_lock_from_proto, bucket_lock_to_proto, object_lock_to_proto, retention_mode_from_proto,
     retention_mode_to_proto,
 };
-pub use self::command_formats::{drop_newer_fields, format_of};
 pub use self::commands::{
     applied_from_proto, applied_to_proto, command_from_proto, command_to_proto, digest, digest_by,
     refusal_from_proto, refusal_to_proto,
@@ -46,7 +44,7 @@ pub use self::operations::{
 pub use self::users::{
     grant_from_proto, grant_to_proto, right_from_proto, user_op_from_proto, user_op_to_proto,
 };
-pub use crate::domain::formats::{FORMAT, OLDEST_FORMAT};
+pub use crate::domain::formats::{BASE_FORMAT, FORMAT, OLDEST_FORMAT};
 
 /// Why a message from the log or from a peer cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -108,11 +106,22 @@ fn decode_all<P, T>(
     messages.into_iter().map(decode).collect()
 }
 
+/// Returns the format that the state must have before the leader may propose `command`.
+///
+/// A command or a field that is newer than [`BASE_FORMAT`] needs an arm here, which returns its gate. Otherwise a member
+/// of the previous release would receive it during a rolling upgrade.
+pub fn format_of(command: &Command) -> u32 {
+    match &command.op {
+        Op::Upkeep(UpkeepOp::RaiseFormat { format }) => BASE_FORMAT.max(*format),
+        Op::Client(_) | Op::Group(_) | Op::Session(_) | Op::Upkeep(_) | Op::User(_) => BASE_FORMAT,
+    }
+}
+
 /// Encodes the commands of one log entry.
 pub fn encode_batch<'c>(commands: impl IntoIterator<Item = &'c Command>) -> Bytes {
-    // Label the batch with the oldest format that can express all its commands, so that members of an older release can
-    // still read it during a rolling upgrade.
-    let mut version = OLDEST_FORMAT;
+    // Label the batch with the oldest format that allows all its commands, so that members of the previous release can
+    // read it during a rolling upgrade. A release that is older still stops at the label.
+    let mut version = BASE_FORMAT;
     let encode = |command: &Command| {
         version = version.max(format_of(command));
         command_to_proto(command)

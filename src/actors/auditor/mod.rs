@@ -268,7 +268,7 @@ async fn compare(
     for (id, name, answer) in join_all(asked).await {
         match answer {
             Ok(hashes) => drop(theirs.insert(id, hashes)),
-            // The member is down, or too old to know this request. Both are reported to operators elsewhere.
+            // The member is down, which is reported to operators elsewhere.
             Err(why) => log::debug!("{name} sent no state hashes: {why}"),
         }
     }

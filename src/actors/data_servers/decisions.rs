@@ -3,54 +3,15 @@
 
 use actix::fut::{self, ActorFutureExt, WrapFuture};
 use actix::{AsyncContext, Context, Handler, ResponseActFuture};
-use minfs_proto::admin::Encryption;
 use minfs_proto::ids::ServerId;
 use minfs_state::domain::command::UpkeepOp;
-use minfs_state::domain::formats::{WITH_PATCHED_BLOCKS, WITH_WIDE_BLOCKS};
 use minfs_state::domain::tables::ReadTables;
 
 use super::DataServersActor;
 use super::messages::{HeartbeatError, SetServerMode};
 use super::registration::committed;
 
-/// The features that a DataServer reports in its heartbeat. Older formats of the state cannot store them.
-#[derive(Clone)]
-pub(super) struct Abilities {
-    pub assembles: bool,
-    pub sends_changes: bool,
-    pub encryption: Option<Encryption>,
-}
-
 impl DataServersActor {
-    /// Records the abilities of a DataServer as far as the cluster's format can store them. If the format is too old,
-    /// they are also kept in memory, to be recorded after the format is raised.
-    pub(super) fn record_abilities(
-        &mut self,
-        server: ServerId,
-        abilities: Abilities,
-        ctx: &mut Context<Self>,
-    ) {
-        match abilities.assembles && self.format() < WITH_WIDE_BLOCKS {
-            true => self.early.insert(server, abilities.clone()),
-            false => self.early.remove(&server),
-        };
-        self.record_assembles(server, abilities.assembles, abilities.sends_changes, ctx);
-        self.record_encryption(server, abilities.encryption, ctx);
-    }
-
-    /// Tries again to record the abilities that the cluster's format could not store when they were reported.
-    pub(super) fn record_early(&mut self, ctx: &mut Context<Self>) {
-        for (server, abilities) in std::mem::take(&mut self.early) {
-            self.record_abilities(server, abilities, ctx);
-        }
-    }
-
-    fn format(&self) -> u32 {
-        self.state
-            .read(|view| view.counters())
-            .map_or(0, |counters| counters.format)
-    }
-
     /// Records the zone from a heartbeat, if it differs from the zone in the DataServer's record.
     pub(super) fn record_zone(&mut self, server: ServerId, zone: String, ctx: &mut Context<Self>) {
         let known = self.state.read(|view| view.server(server));
@@ -78,23 +39,17 @@ impl DataServersActor {
 
     /// Updates the DataServer's record if its ability to assemble patched blocks has changed. A DataServer that reports
     /// changes instead of full lists (`sends_changes`) is also new enough to assemble wide blocks.
-    fn record_assembles(
+    pub(super) fn record_assembles(
         &mut self,
         server: ServerId,
         assembles: bool,
         sends_changes: bool,
         ctx: &mut Context<Self>,
     ) {
-        let known = self
-            .state
-            .read(|view| Ok((view.server(server)?, view.counters()?.format)));
-        let Ok((Some(known), format)) = known else {
+        let Ok(Some(known)) = self.state.read(|view| view.server(server)) else {
             return;
         };
-        if assembles && format < WITH_PATCHED_BLOCKS {
-            return;
-        }
-        let wide = assembles && sends_changes && format >= WITH_WIDE_BLOCKS;
+        let wide = assembles && sends_changes;
         if (known.assembles, known.assembles_wide) == (assembles, wide)
             || !self.assembler_changes.insert(server)
         {

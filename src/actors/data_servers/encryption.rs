@@ -8,7 +8,6 @@ use actix::{AsyncContext, Context};
 use minfs_proto::admin::Encryption;
 use minfs_proto::ids::ServerId;
 use minfs_state::domain::command::{Refusal, UpkeepOp};
-use minfs_state::domain::formats::WITH_ENCRYPTION;
 use minfs_state::domain::state::ServerMode;
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::storage::StorageError;
@@ -78,10 +77,8 @@ impl DataServersActor {
         encryption: Option<Encryption>,
         ctx: &mut Context<Self>,
     ) {
-        let known = self
-            .state
-            .read(|view| Ok((view.server(server)?, view.counters()?.format)));
-        let is_due = matches!(known, Ok((Some(known), format)) if format >= WITH_ENCRYPTION && known.encryption != encryption);
+        let known = self.state.read(|view| view.server(server));
+        let is_due = matches!(known, Ok(Some(known)) if known.encryption != encryption);
         if !is_due || !self.encryption_changes.insert(server) {
             return;
         }

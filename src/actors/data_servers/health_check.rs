@@ -53,7 +53,6 @@ impl Handler<CheckHealth> for DataServersActor {
     type Result = ();
 
     fn handle(&mut self, check: CheckHealth, ctx: &mut Context<Self>) {
-        self.record_early(ctx);
         let timeouts = self.settings.timeouts();
         for known in self.servers().unwrap_or_default() {
             let Some(view) = &self.view else { return };

@@ -16,7 +16,6 @@ use minfs_state::domain::tables::ReadTables;
 use minfs_state::storage::StorageError;
 
 use super::block_report::BlockReport;
-use super::decisions::Abilities;
 use super::leader_view::{Heartbeat, Report};
 use super::messages::{DataServerCommand, HeartbeatError, HeartbeatReceived};
 use super::{DataServersActor, admission, registration};
@@ -130,15 +129,13 @@ impl DataServersActor {
         let answer = self.register(received.id, received.addr, own_from, ctx);
         let registered = registration::wait(answer, received.deadline).into_actor(self);
         let zone = received.zone;
-        let abilities = Abilities {
-            assembles: received.assembles,
-            sends_changes,
-            encryption: received.encryption,
-        };
+        let assembles = received.assembles;
+        let encryption = received.encryption;
         Box::pin(registered.map(move |registered, actor, ctx| {
             let server = registered?;
             actor.record_zone(server, zone, ctx);
-            actor.record_abilities(server, abilities, ctx);
+            actor.record_assembles(server, assembles, sends_changes, ctx);
+            actor.record_encryption(server, encryption, ctx);
             actor.answer(server, unkept, sends_changes)
         }))
     }
@@ -216,12 +213,8 @@ impl DataServersActor {
         if let Ok(RegistrationState::Current(server)) = record {
             self.accept_sender(&received);
             self.record_zone(server, std::mem::take(&mut received.zone), ctx);
-            let abilities = Abilities {
-                assembles: received.assembles,
-                sends_changes,
-                encryption: received.encryption.take(),
-            };
-            self.record_abilities(server, abilities, ctx);
+            self.record_assembles(server, received.assembles, sends_changes, ctx);
+            self.record_encryption(server, received.encryption.take(), ctx);
             let mut answer = self.answer(server, Some(heartbeat), sends_changes);
             // Old DataServers do not understand the order to rewrite a file. They can be recognized because they do not
             // name their cluster.

@@ -205,8 +205,6 @@ pub struct DataServerReports {
     pub complete: bool,
     /// Whether a change in a DataServer's abilities or encryption has been proposed, but is not in the state yet.
     pub is_recording: bool,
-    /// Whether a DataServer has abilities that the state cannot store until its format is raised.
-    pub awaits_format: bool,
     /// A counter that changes with every event that may require upkeep: a replica is lost or damaged, an ordered copy
     /// arrives, or the status of a DataServer changes. It is 0 exactly when there are no reports, because this node
     /// does not lead or cannot read its state.

@@ -61,7 +61,6 @@ use minfs_state::storage::{StateReader, StorageError};
 use tokio::sync::watch;
 
 use self::allocation::Contacts;
-use self::decisions::Abilities;
 use self::health::HealthTimeouts;
 use self::leader_view::LeaderView;
 use self::numbers::ServerNumbers;
@@ -126,9 +125,6 @@ pub struct DataServersActor {
     assembler_changes: BTreeSet<ServerId>,
     /// The DataServers whose kind of encryption is being recorded in the state.
     encryption_changes: BTreeSet<ServerId>,
-    /// Abilities that DataServers reported while the cluster's format was too old to store them. They are kept to be
-    /// recorded soon after the format is raised, because a request may need them before the next heartbeat arrives.
-    early: BTreeMap<ServerId, Abilities>,
     numbers: ServerNumbers,
     /// Publishes the last contact with each DataServer. The Raft node uses the contacts to place new blocks.
     contacts: watch::Sender<Contacts>,
@@ -155,7 +151,6 @@ impl DataServersActor {
             zone_changes: BTreeSet::new(),
             assembler_changes: BTreeSet::new(),
             encryption_changes: BTreeSet::new(),
-            early: BTreeMap::new(),
             numbers: ServerNumbers::default(),
             contacts,
         }
@@ -209,7 +204,6 @@ impl Handler<LeadershipChanged> for DataServersActor {
         }
         if !self.leadership.is_leader() {
             self.view = None;
-            self.early.clear();
             self.contacts.send_modify(Contacts::end);
         } else if self.view.as_ref().is_none_or(|view| view.term() != term) {
             let full_block = self.settings.block_size.max(orders::MIN_COPY_BYTES);

@@ -118,8 +118,7 @@ fn share_devices(reports: &mut [DataServerReport]) {
 impl Handler<GetDataServerReports> for DataServersActor {
     type Result = MessageResult<GetDataServerReports>;
 
-    fn handle(&mut self, _: GetDataServerReports, ctx: &mut Context<Self>) -> Self::Result {
-        self.record_early(ctx);
+    fn handle(&mut self, _: GetDataServerReports, _: &mut Context<Self>) -> Self::Result {
         // If this node does not lead or cannot read its state, answer with empty reports, in which `complete` is false.
         MessageResult(self.reports(Instant::now()).unwrap_or_default())
     }
@@ -135,7 +134,6 @@ impl DataServersActor {
         Some(DataServerReports {
             complete,
             is_recording: !self.assembler_changes.is_empty() || !self.encryption_changes.is_empty(),
-            awaits_format: !self.early.is_empty(),
             generation: self.generation,
             written_replicas: Some(self.settings.replicas.wanted as usize),
             refused_for_space: self.contacts.borrow().refused_for_space.load(Ordering::Relaxed),

@@ -13,7 +13,6 @@ use minfs_daemon::copies::{Probe, probe};
 use minfs_proto::heartbeat::{LACKS_SERVED_STATE, ORIGINAL, id_conflict, original_service};
 use minfs_security::Role;
 use minfs_state::domain::command::Refusal;
-use minfs_state::domain::formats::WITH_POSITIONS;
 use minfs_state::storage::tables::StateView;
 use minfs_state::storage::{Progress, StorageError};
 use tonic_health::pb::HealthCheckRequest;
@@ -124,7 +123,7 @@ fn hash_at(view: &StateView<'_>, index: u64) -> Result<Option<String>, StorageEr
 pub(super) fn position(backend: &Backend, cluster: &str) -> Result<String, StorageError> {
     backend.scanner.state.read(|view| {
         let progress = view.progress()?;
-        if cluster.is_empty() || progress.format < WITH_POSITIONS {
+        if cluster.is_empty() {
             return Ok(String::new());
         }
         let (membership, applied) = indexes(&progress);

@@ -93,7 +93,7 @@ impl Recaller {
         };
         let until = call.deadline.halfway();
         while Instant::now() < until && !self.state.read(is_done)? {
-            // In an older format the command is refused. The mounts then send their queues by themselves meanwhile.
+            // If the command fails, the mounts still send their queues by themselves meanwhile.
             let _ = self
                 .raft_node
                 .propose(&Call::within(call.deadline), UpkeepOp::AskMountsToFlush)

@@ -8,12 +8,9 @@ use minfs_proto::refusals;
 use minfs_proto::v1::Wishes;
 use minfs_raft::types::{Batch, BatchOutcome};
 use minfs_state::domain::blocks::placement::MIN_CODED_BYTES;
-use minfs_state::domain::command::{
-    AllocationPlan, ClientOp, Command, LeaseOp, MountOp, Op, Outcome, Refusal,
-};
-use minfs_state::domain::formats::{WITH_CODED_WRITES, WITH_FACTOR_OF_EDITS, WITH_LIMITS, WITH_OBJECT_LOCK};
+use minfs_state::domain::command::{AllocationPlan, ClientOp, LeaseOp, MountOp, Op, Outcome, Refusal};
 use minfs_state::domain::state::Tenure;
-use minfs_state::encoding::{OLDEST_FORMAT, drop_newer_fields, encode_batch, format_of};
+use minfs_state::encoding::{encode_batch, format_of};
 
 use super::consensus::{ReadIndexError, WriteError};
 use super::messages::ProposeError;
@@ -24,9 +21,6 @@ use crate::unix_ms;
 
 /// How many log entries are written at a time. The next batch fills meanwhile.
 const ENTRIES_IN_FLIGHT: usize = 4;
-
-/// How long the leader of a new cluster may need to admit the members and raise the format.
-const RAISED_WITHIN_MS: u64 = 10_000;
 
 /// Files of up to this many bytes in one request are placed on the same DataServers, so that the client can send their
 /// blocks in one call.
@@ -63,18 +57,6 @@ impl SharedPlan {
     }
 }
 
-/// Refuses a command in a format that some member cannot read yet, because that member would stop at this log entry.
-/// A new cluster begins in the oldest format, so a leader that has led for only `leads_ms` has the caller try again.
-fn check_format(command: &Command, readable: u32, leads_ms: u64) -> Result<(), ProposeError> {
-    if format_of(command) <= readable {
-        Ok(())
-    } else if readable == OLDEST_FORMAT && leads_ms < RAISED_WITHIN_MS {
-        Err(ProposeError::Unavailable("the cluster is starting".to_owned()))
-    } else {
-        Err(ProposeError::Refused(refusals::format_not_raised().into()))
-    }
-}
-
 impl RaftNodeActor {
     /// Writes the waiting proposals into the log.
     pub(super) fn write(&mut self, ctx: &mut Context<Self>) {
@@ -84,11 +66,12 @@ impl RaftNodeActor {
             let (format, max_file_size) = (*self.format.borrow(), self.settings.max_file_size);
             let ms = now.saturating_duration_since(self.in_role_since).as_millis() as u64;
             let mut batch = self.queue.next_batch(now, |command| {
-                command.tenure = (format >= WITH_OBJECT_LOCK).then_some(Tenure { term, ms });
-                drop_newer_fields(command, format);
-                command.max_file_size =
-                    (format >= WITH_LIMITS && command.op.decides_size()).then_some(max_file_size);
-                check_format(command, format, ms)?;
+                // A member of the previous release would stop at a command that is newer than the state's format.
+                if format_of(command) > format {
+                    return Err(ProposeError::Refused(refusals::format_not_raised().into()));
+                }
+                command.tenure = Some(Tenure { term, ms });
+                command.max_file_size = command.op.decides_size().then_some(max_file_size);
                 let mut shared = SharedPlan::default();
                 let returned = match &command.op {
                     Op::Session(group) => group.returned.clone(),
@@ -107,16 +90,15 @@ impl RaftNodeActor {
                             size, plan, wishes, ..
                         } => {
                             let logged = Wishes {
-                                is_reserved: wishes.is_reserved && format >= WITH_CODED_WRITES,
-                                edits: wishes.edits && format >= WITH_FACTOR_OF_EDITS,
+                                is_reserved: wishes.is_reserved,
+                                edits: wishes.edits,
                                 ..Wishes::default()
                             };
                             let mut wishes = std::mem::replace(wishes, logged);
                             // `edits` does not affect the placement, because the file's replication factor is looked up
                             // when the command is applied.
                             wishes.edits = false;
-                            wishes.takes_shards &=
-                                is_staged && format >= WITH_CODED_WRITES && *size >= MIN_CODED_BYTES;
+                            wishes.takes_shards &= is_staged && *size >= MIN_CODED_BYTES;
                             let mut new = || planner.plan_as(is_staged, &wishes, *size, term, now);
                             *plan = Some(match plan.take() {
                                 Some(plan) => plan,

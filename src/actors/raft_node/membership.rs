@@ -24,19 +24,19 @@ use minfs_raft::server::Raft;
 use minfs_raft::types::{Batch, Leaving, Node, NodeId, TypeConfig};
 use minfs_state::domain::blocks::epoch::skip_for_move;
 use minfs_state::domain::command::{Command, UpkeepOp};
-use minfs_state::domain::formats::WITH_SKIPPED_BLOCKS;
 use minfs_state::domain::tables::ReadTables;
-use minfs_state::encoding::{FORMAT, OLDEST_FORMAT, encode_batch};
+use minfs_state::encoding::{BASE_FORMAT, FORMAT, encode_batch};
 use minfs_state::storage::StateReader;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{ChangeMembers, RaftMetrics, ServerState};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout_at;
 
-use self::changes::{MembershipProgress, MembershipStep, next_change, raise_format};
+use self::changes::{MembershipProgress, MembershipStep, next_change, raise_format, raise_to_base};
 use self::requests::MembershipRequest;
 use super::consensus::{WriteError, hand_over, write_error};
-use super::messages::{PeerSpace, PeerSpaceReports};
+use super::format::describe_outdated;
+use super::messages::{OutdatedPeers, PeerSpace, PeerSpaceReports};
 use super::peers::GrpcPeers;
 use crate::raft_node::settings::Peer;
 use crate::store::ClusterFormat;
@@ -83,8 +83,7 @@ pub struct FoundPeer {
     pub excludes_me: bool,
     /// Whether the node is short of disk space.
     pub space: PeerSpace,
-    /// Why the node would not meet a requirement for encryption at rest, if it would not. Releases without encryption
-    /// never report this.
+    /// Why the node would not meet a requirement for encryption at rest, if it would not.
     pub lacks_encryption: Option<String>,
 }
 
@@ -107,11 +106,13 @@ fn node_of(peer: &Peer) -> Node {
 pub struct MembershipPorts {
     /// The actor that is told the disk space of the peers while this node leads.
     pub space: Recipient<PeerSpaceReports>,
+    /// The actor that is told which peers have a release that is too old.
+    pub outdated: Recipient<OutdatedPeers>,
     /// The operators' requests to add, remove or replace members.
     pub requests: mpsc::Receiver<MembershipRequest>,
     /// Becomes true when this node was removed from the cluster and must stop.
     pub removed: watch::Sender<bool>,
-    /// The format that all members can read.
+    /// The format of the state.
     pub format: ClusterFormat,
     /// The state, which says whether encryption is required.
     pub state: StateReader,
@@ -132,6 +133,8 @@ pub struct Membership {
     /// The nodes that are listed in `raft.peers`.
     configured: Vec<Peer>,
     progress: MembershipProgress,
+    /// The peers whose release was too old when they were last asked.
+    outdated: Vec<String>,
     /// When this node, as a follower, last asked the other members whether it is still a member.
     asked: Option<Instant>,
     /// When this node saw that it was removed.
@@ -140,11 +143,10 @@ pub struct Membership {
     logged: BTreeMap<String, Instant>,
 }
 
-/// Completes when this node becomes the leader, and never if it already leads. A new leader checks the membership at
-/// once, because its first commands may need a raised format. Also, recording its move to a new address skips block
-/// numbers that its first allocations would otherwise use.
-async fn until_elected(raft: &Raft) {
-    let was_leader = raft.metrics().borrow_watched().state == ServerState::Leader;
+/// Completes when this node is the leader, and never if `was_leader` says that it led at the last check. A new leader
+/// checks the membership at once, because requests may wait for it to raise the format. Also, recording its move to a
+/// new address skips block numbers that its first allocations would otherwise use.
+async fn until_elected(raft: &Raft, was_leader: bool) {
     let changes = raft.wait(None);
     if was_leader || changes.state(ServerState::Leader, "election").await.is_err() {
         std::future::pending().await
@@ -170,6 +172,7 @@ impl Membership {
             me,
             configured,
             progress: MembershipProgress::default(),
+            outdated: Vec::new(),
             asked: None,
             removed_since: None,
             logged: BTreeMap::new(),
@@ -181,6 +184,7 @@ impl Membership {
     pub async fn run(mut self, bootstrap: bool, wait: Duration) {
         self.join_or_form(bootstrap, wait).await;
         while self.raft.metrics().borrow_watched().running_state.is_ok() {
+            let was_leader = self.raft.metrics().borrow_watched().state == ServerState::Leader;
             self.check().await;
             if bootstrap {
                 self.warn_of_lone_bootstrap();
@@ -188,7 +192,7 @@ impl Membership {
             let next_check = tokio::time::Instant::now() + CHECK_INTERVAL;
             let request = tokio::select! {
                 request = timeout_at(next_check, self.ports.requests.recv()) => request,
-                () = until_elected(&self.raft) => continue,
+                () = until_elected(&self.raft, was_leader) => continue,
             };
             match request {
                 Ok(Some(request)) => self.answer(request).await,
@@ -236,7 +240,8 @@ impl Membership {
         known
     }
 
-    /// Asks every other known node for its identity. Returns those that answered.
+    /// Asks every other known node for its identity. Returns those that answered, except the ones whose
+    /// release is too old. These are reported instead.
     async fn find_peers(&mut self) -> Vec<FoundPeer> {
         let known = self.known_peers();
         let membership = self.metrics().membership_config;
@@ -248,6 +253,7 @@ impl Membership {
         // `raft.peers` may still name nodes that were removed.
         let matters = |name: &str| membership.nodes().next().is_none() || is_member(name);
         let mut found = Vec::new();
+        let mut outdated = Vec::new();
         for (peer, answer) in known.into_iter().zip(answers) {
             let Ok(answer) = answer else { continue };
             if answer.name != peer.id {
@@ -263,22 +269,41 @@ impl Membership {
                 }
                 continue;
             }
-            match self.found(peer, answer) {
+            if answer.format < BASE_FORMAT {
+                if matters(&peer.id) {
+                    outdated.push(peer.id);
+                }
+                continue;
+            }
+            match self.found(answer) {
                 Ok(peer) => found.push(peer),
                 Err(why) => self.log_error(why),
             }
         }
+        self.report_outdated(outdated);
         found
     }
 
-    /// Converts a node's answer to `Identify` into a `FoundPeer`. The addresses in `peer` are used if the answer
-    /// contains none.
-    fn found(&self, peer: Peer, answer: minfs_proto::raft::IdentifyResponse) -> Result<FoundPeer, String> {
+    /// Tells the log and the Raft node which peers have a release that is too old.
+    fn report_outdated(&mut self, names: Vec<String>) {
+        if !names.is_empty() {
+            let format = *self.ports.format.borrow();
+            self.log_error(describe_outdated(&names, format));
+        }
+        if names != self.outdated {
+            // `do_send` ignores the mailbox's bound, because this message is rare and must not be lost.
+            self.ports.outdated.do_send(OutdatedPeers(names.clone()));
+            self.outdated = names;
+        }
+    }
+
+    /// Converts a node's answer to `Identify` into a `FoundPeer`.
+    fn found(&self, answer: minfs_proto::raft::IdentifyResponse) -> Result<FoundPeer, String> {
         let cluster = match answer.cluster_id.as_str() {
             "" => None,
             text => Some(
                 text.parse()
-                    .map_err(|_| format!("{} sent an invalid cluster id: {text:?}", peer.id))?,
+                    .map_err(|_| format!("{} sent an invalid cluster id: {text:?}", answer.name))?,
             ),
         };
         let metrics = self.raft.metrics().borrow_watched().clone();
@@ -286,16 +311,15 @@ impl Membership {
             .committed_membership_config
             .log_id()
             .map_or(0, |id| id.index);
-        let stated = |address: String, known| if address.is_empty() { known } else { address };
         Ok(FoundPeer {
             peer: Peer {
-                id: peer.id,
-                raft_addr: stated(answer.raft_addr, peer.raft_addr),
-                grpc_addr: stated(answer.grpc_addr, peer.grpc_addr),
+                id: answer.name,
+                raft_addr: answer.raft_addr,
+                grpc_addr: answer.grpc_addr,
             },
             incarnation: answer.incarnation,
             cluster,
-            format: answer.format.max(OLDEST_FORMAT),
+            format: answer.format,
             bootstrap: answer.bootstrap,
             blank: answer.blank,
             lacks_encryption: Some(answer.lacks_encryption).filter(|why| !why.is_empty()),
@@ -364,7 +388,7 @@ impl Membership {
         }
     }
 
-    /// Checks the membership, and makes one change at most.
+    /// Raises an old format, checks the membership, and makes one change to it at most.
     async fn check(&mut self) {
         let metrics = self.metrics();
         let Some(cluster) = self.identity.cluster() else {
@@ -383,18 +407,46 @@ impl Membership {
         let spaces = found.iter().map(|peer| (peer.incarnation, peer.space.clone()));
         // `do_send` ignores the mailbox's bound: the message is rare, and important when the leader is overloaded.
         self.ports.space.do_send(PeerSpaceReports(spaces.collect()));
+        // This comes before any other change, because requests wait for it, and other changes may write commands.
+        if *self.ports.format.borrow() < BASE_FORMAT {
+            self.raise_old_format(&metrics, &found).await;
+        }
+        let format = *self.ports.format.borrow();
+        if format < BASE_FORMAT {
+            return;
+        }
         if metrics.membership_config != metrics.committed_membership_config {
             return; // The last change is not committed yet.
         }
         let members = self.members(&metrics, found, cluster).await;
         let change = next_change(&metrics, &members, &mut self.progress);
-        let format = *self.ports.format.borrow();
         if let Some(change) =
             change.or_else(|| raise_format(&metrics, &members, format, self.ports.is_standalone))
         {
-            self.log_throttled(log::Level::Info, change.to_string());
-            if let Err(error) = self.make(change).await {
-                log::warn!("the membership was not changed; the next check tries again: {error:?}");
+            self.log_and_make(change).await;
+        }
+    }
+
+    async fn log_and_make(&mut self, change: MembershipStep) {
+        self.log_throttled(log::Level::Info, change.to_string());
+        if let Err(error) = self.make(change).await {
+            log::warn!("the membership was not changed; the next check tries again: {error:?}");
+        }
+    }
+
+    /// Raises a state below [`BASE_FORMAT`], unless something prevents it. The log then says what.
+    async fn raise_old_format(&mut self, metrics: &RaftMetrics<TypeConfig>, found: &[FoundPeer]) {
+        if !self.outdated.is_empty() {
+            return;
+        }
+        let mut nodes = found.to_vec();
+        nodes.push(self.found_self());
+        match raise_to_base(metrics, &nodes, self.ports.is_standalone) {
+            Some(raise) => self.log_and_make(raise).await,
+            None => {
+                let why = "requests wait until the state's format is raised, which needs answers from a majority of \
+                    the MetaServers: start the missing ones";
+                self.log_throttled(log::Level::Warn, why.to_owned());
             }
         }
     }
@@ -426,18 +478,23 @@ impl Membership {
                 members.push(peer);
             }
         }
-        members.push(FoundPeer {
+        members.push(self.found_self());
+        members
+    }
+
+    /// Describes this node as its peers find it.
+    fn found_self(&self) -> FoundPeer {
+        FoundPeer {
             peer: self.me.clone(),
             incarnation: self.identity.incarnation(),
-            cluster: Some(cluster),
+            cluster: self.identity.cluster(),
             format: FORMAT,
             bootstrap: false,
             blank: false,
             excludes_me: false,
             lacks_encryption: self.ports.lacks_encryption.clone(),
             space: PeerSpace::default(),
-        });
-        members
+        }
     }
 
     /// Tells the other members where this node is, until the membership has its present address.
@@ -510,7 +567,7 @@ impl Membership {
                         .get_node(id)
                         .is_some_and(|old| old.raft_addr != node.raft_addr)
                 };
-                if nodes.iter().any(moves) && *self.ports.format.borrow() >= WITH_SKIPPED_BLOCKS {
+                if nodes.iter().any(moves) {
                     let skip = UpkeepOp::SkipBlocks {
                         skip: skip_for_move(rand::random()),
                     };
@@ -520,7 +577,7 @@ impl Membership {
                 let change = ChangeMembers::SetNodes(nodes);
                 self.raft.change_membership(change, true).await
             }
-            MembershipStep::RaiseFormat(format) => {
+            MembershipStep::RaiseFormat { format, .. } => {
                 let raise = Command::upkeep(unix_ms(), UpkeepOp::RaiseFormat { format });
                 self.raft.client_write(Batch(encode_batch([&raise]))).await
             }

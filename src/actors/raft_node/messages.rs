@@ -172,9 +172,14 @@ pub struct PeerSpace {
     /// Describes the shortage, if the peer has too little space.
     pub shortage: Option<String>,
     /// Whether the peer, despite its shortage, still accepts commands that do not grow the state, such as deletes.
-    /// Release 0.5.0 does not.
     pub takes_deletes: bool,
 }
+
+/// The names of the peers that answer, but whose release is too old to run in one cluster with this release. Sent when
+/// the names change.
+#[derive(Clone, Debug, Message)]
+#[rtype(result = "()")]
+pub struct OutdatedPeers(pub Vec<String>);
 
 /// Asks for a [`LeadershipChanged`] now and after every change.
 #[derive(Clone, Message)]

@@ -7,6 +7,7 @@
 //! - `proposals` and `queue` hold the waiting commands. A leader writes them in batches, with one log entry per batch
 //!   (`leading`). A follower sends its batches to the leader (`following`).
 //! - `reads` holds the waiting reads. They all share one confirmation of leadership.
+//! - `format` holds requests back until the state has a format that this release can write.
 //! - [`space`] decides what the leader does when disk space is short.
 //! - [`consensus`] is the interface to openraft, and [`peers`] is the interface to other nodes.
 //! - [`membership`] forms the cluster, and adds and removes members.
@@ -32,6 +33,7 @@ use crate::store::{AppliedIndex, ClusterFormat};
 pub mod consensus;
 pub mod copies;
 mod following;
+mod format;
 mod leadership;
 mod leading;
 pub mod membership;
@@ -86,6 +88,8 @@ pub struct RaftNodeActor {
     planner: AllocationPlanner,
     applied: AppliedIndex,
     format: ClusterFormat,
+    /// See [`OutdatedPeers`].
+    outdated_peers: Vec<String>,
     subscribers: Vec<Recipient<LeadershipChanged>>,
     /// Publishes the current leader. A change also cancels the requests in flight to the old leader.
     leadership: watch::Sender<LeadershipChanged>,
@@ -121,6 +125,7 @@ impl RaftNodeActor {
             planner,
             applied,
             format,
+            outdated_peers: Vec::new(),
             subscribers: Vec::new(),
             leadership: watch::Sender::new(LeadershipChanged::UNKNOWN),
             queue: Queue::default(),
@@ -191,7 +196,14 @@ impl RaftNodeActor {
                 ctx.run_later(pause, Self::schedule_send);
             }
         }
+        let obstacle = self.raise_obstacle();
+        if let Some(why) = &obstacle {
+            self.refuse_proposals(why);
+        }
         match self.route() {
+            Route::Local if obstacle.is_some() => self.confirm_reads(ctx),
+            // Reads wait, too, because an old format lacks some of what they ask for, such as the versions of objects.
+            Route::Local if self.needs_raise() => {}
             Route::Local => {
                 if self.check_space(ctx) {
                     self.write(ctx);
@@ -278,6 +290,7 @@ impl Actor for RaftNodeActor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.set_mailbox_capacity(self.settings.max_waiting);
+        self.watch_format(ctx);
     }
 }
 
@@ -418,7 +431,7 @@ impl Handler<GetStatus> for RaftNodeActor {
                 ..self.consensus.status()
             },
             space: self.space.own().clone(),
-            writes_refused: self.writes_refused(),
+            writes_refused: self.raise_obstacle().or_else(|| self.writes_refused()),
         })
     }
 }

@@ -174,7 +174,7 @@ impl GrpcPeers {
     /// Returns the member's reason if so.
     ///
     /// # Errors
-    /// Fails if the member does not answer in time, or is too old to know this request.
+    /// Fails if the member does not answer in time.
     pub async fn check_copy(
         &self,
         target: NodeId,
@@ -220,7 +220,7 @@ impl GrpcPeers {
     /// node has kept, and at most [`MAX_HASHES`](super::peer_service::MAX_HASHES).
     ///
     /// # Errors
-    /// Fails if the node does not answer in time, or is too old to know this request.
+    /// Fails if the node does not answer in time.
     async fn state_hashes(
         &self,
         peer: &str,

@@ -14,7 +14,7 @@ use minfs_state::domain::command::{
     Applied, ClientOp, Command, Group, Op, Outcome, Refusal, RequestId, UpkeepOp,
 };
 use minfs_state::domain::state::Stamp;
-use minfs_state::encoding::{FORMAT, OLDEST_FORMAT, decode_batch, digest};
+use minfs_state::encoding::{BASE_FORMAT, FORMAT, OLDEST_FORMAT, decode_batch, digest};
 use minfs_state::space::SpaceStatus;
 use minfs_state::storage::testing::snapshot_of;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -150,7 +150,7 @@ fn fixture(reads: ReadMode) -> Fixture {
     let (forwards_tx, forwards) = mpsc::unbounded_channel();
     let (remote_tx, remote_rounds) = mpsc::unbounded_channel();
     let (applied, applied_rx) = watch::channel(None);
-    let (format, format_rx) = watch::channel(OLDEST_FORMAT);
+    let (format, format_rx) = watch::channel(FORMAT);
     let settings = RaftNodeSettings {
         name: "meta-1".into(),
         reads,
@@ -534,7 +534,6 @@ async fn the_small_files_of_a_request_go_to_the_same_data_servers() {
 #[actix::test]
 async fn content_is_taken_only_if_enough_data_servers_can_take_it() {
     let mut fixture = fixture(ReadMode::Linearizable);
-    fixture.format.send_replace(FORMAT);
     fixture.lead(1).await;
     let put = |content: &'static [u8]| Propose {
         op: Op::Client(ClientOp::Put {
@@ -566,13 +565,60 @@ async fn content_is_taken_only_if_enough_data_servers_can_take_it() {
 #[actix::test]
 async fn a_command_that_some_member_cannot_read_is_refused() {
     let mut fixture = leading().await;
-    for (format, why) in [(OLDEST_FORMAT, "is starting"), (FORMAT - 1, "upgrade the others")] {
-        fixture.format.send_replace(format);
-        let new = UpkeepOp::RaiseFormat { format: FORMAT };
-        let refused = fixture.propose(proposal_of(new.into())).await.unwrap_err();
-        assert!(refused.to_string().contains(why), "{refused}");
-    }
+    let new = UpkeepOp::RaiseFormat { format: FORMAT + 1 };
+    let refused = fixture.propose(proposal_of(new.into())).await.unwrap_err();
+    assert!(refused.to_string().contains("upgrade the others"), "{refused}");
     assert!(fixture.writes.try_recv().is_err(), "nothing is changed");
+}
+
+#[actix::test]
+async fn requests_wait_until_an_old_format_is_raised() {
+    let mut fixture = fixture(ReadMode::Linearizable);
+    fixture.format.send_replace(OLDEST_FORMAT);
+    fixture.lead(1).await;
+    let _answer = fixture.propose(create("/a"));
+    // The clock is paused, so this read ends only when the actor has nothing left to do.
+    assert!(fixture.read(SHORT).await.is_err());
+    assert!(fixture.writes.try_recv().is_err());
+    assert!(fixture.rounds.try_recv().is_err());
+
+    fixture.format.send_replace(BASE_FORMAT);
+    assert_eq!(paths(&next(&mut fixture.writes).await.commands), ["/a"]);
+}
+
+#[actix::test]
+async fn with_old_data_and_an_outdated_peer_changes_are_refused_and_reads_are_served() {
+    let mut fixture = fixture(ReadMode::Linearizable);
+    fixture.format.send_replace(BASE_FORMAT - 1);
+    fixture.applied.send_replace(Some(1));
+    fixture.lead(1).await;
+    let waiting = fixture.propose(create("/a"));
+    let read = fixture.read(LONG);
+    let outdated = OutdatedPeers(vec!["meta-2".into()]);
+    fixture.node.send(outdated).await.unwrap();
+    let why = waiting.await.unwrap_err().to_string();
+    assert!(
+        why.contains("meta-2 is older than") && why.contains("stop all servers"),
+        "{why}"
+    );
+    let status = fixture.node.send(GetStatus).await.unwrap();
+    assert_eq!(status.writes_refused.as_ref(), Some(&why));
+    next(&mut fixture.rounds).await.send(Ok(1)).unwrap();
+    assert_eq!(read.await, Ok(()));
+
+    fixture.follow(2, Some("meta-2")).await;
+    assert_eq!(fixture.propose(create("/b")).await.unwrap_err().to_string(), why);
+    assert!(fixture.writes.try_recv().is_err());
+    assert!(fixture.forwards.try_recv().is_err());
+}
+
+#[actix::test]
+async fn an_outdated_peer_does_not_stop_a_cluster_whose_format_is_raised() {
+    let mut fixture = leading().await;
+    let outdated = OutdatedPeers(vec!["meta-2".into()]);
+    fixture.node.send(outdated).await.unwrap();
+    let _answer = fixture.propose(create("/a"));
+    assert_eq!(paths(&next(&mut fixture.writes).await.commands), ["/a"]);
 }
 
 #[actix::test]

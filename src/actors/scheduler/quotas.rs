@@ -9,7 +9,6 @@ use actix::{AsyncContext, Context};
 use minfs_proto::ids::BlockId;
 use minfs_state::domain::command::UpkeepOp;
 use minfs_state::domain::content::allocations::needs_review;
-use minfs_state::domain::formats::WITH_QUOTA_RESERVATIONS;
 use minfs_state::domain::state::{BlockRun, WriteState};
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::domain::upkeep::replica_map::ReplicaMap;
@@ -35,9 +34,7 @@ impl SchedulerActor {
     pub(super) fn begin_review(&mut self, ctx: &mut Context<Self>) {
         let is_due = self.state.read(|view| {
             let counters = view.counters()?;
-            Ok(counters.quotas
-                && counters.format >= WITH_QUOTA_RESERVATIONS
-                && !view.open_writes_from(BlockId(0), 1)?.is_empty())
+            Ok(counters.quotas && !view.open_writes_from(BlockId(0), 1)?.is_empty())
         });
         if !self.leadership.is_leader() || self.review.is_running || !is_due.is_ok_and(|is_due| is_due) {
             return;

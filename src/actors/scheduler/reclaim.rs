@@ -16,9 +16,7 @@ use std::time::{Duration, Instant};
 use actix::fut::{ActorFutureExt, WrapFuture};
 use actix::{AsyncContext, Context, Handler};
 use minfs_client::tree::is_abandoned;
-use minfs_state::domain::apply::root_without_time;
 use minfs_state::domain::command::{Applied, ClientOp, Outcome, UpkeepOp};
-use minfs_state::domain::formats::WITH_EARLY_EXPIRY;
 use minfs_state::domain::history::expiry::{has_restored_history, horizon_for, horizon_for_share, is_due};
 use minfs_state::domain::history::past_shares::Shortage;
 use minfs_state::domain::state::{Snapshot, Stamp};
@@ -187,13 +185,13 @@ impl SchedulerActor {
         };
         let by_space = horizon_for_share(view, share)?;
         let until = by_age.max(by_space);
-        let due = is_due(view, until)? || root_without_time(view)?.is_some();
+        let due = is_due(view, until)?;
         let shortage = match self.reclaiming.share_for_space > 0.0 {
             true => Shortage::Blocks,
             false => Shortage::Records,
         };
         let counters = view.counters()?;
-        let is_short = by_space > by_age && counters.quotas && counters.format >= WITH_EARLY_EXPIRY;
+        let is_short = by_space > by_age && counters.quotas;
         Ok(due.then_some(Expired {
             until,
             by_age,

@@ -26,7 +26,6 @@ use minfs_proto::v1::{Block, BlockChecksums};
 use minfs_security::Tls;
 use minfs_security::tickets::TicketOffice;
 use minfs_state::domain::command::UpkeepOp;
-use minfs_state::domain::formats::WITH_BLOCK_CHECKSUMS;
 use minfs_state::domain::state::ServerStatus;
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::storage::{StateReader, StorageError};
@@ -201,11 +200,7 @@ impl Sealer {
         let mut retry_at = Instant::now();
         loop {
             sleep(INTERVAL).await;
-            let counters = self.state.read(|view| view.counters());
-            let Some(counters) = counters
-                .ok()
-                .filter(|counters| counters.format >= WITH_BLOCK_CHECKSUMS)
-            else {
+            let Ok(counters) = self.state.read(|view| view.counters()) else {
                 continue;
             };
             if backlog.next == 0 {

@@ -28,8 +28,7 @@ mod tests;
 /// The index of the last applied log entry, always up to date; `None` before the first.
 pub type AppliedIndex = watch::Receiver<Option<u64>>;
 
-/// A watch channel with the format version of the state, which all members can read. The leader writes no command that
-/// needs a newer format.
+/// A watch channel with the format version of the state. The leader writes no command that needs a newer format.
 pub type ClusterFormat = watch::Receiver<u32>;
 
 /// Flushes the state to disk and closes it. Nothing can be applied afterwards. Sent once, when the server stops.

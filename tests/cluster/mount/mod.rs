@@ -18,7 +18,6 @@ use crate::support::cluster::{Cluster, Port, Setup, shared_turn, turn};
 use crate::support::mount::MountPoints;
 use crate::support::s3_gateway::Gateway;
 use crate::support::small_disk::SmallDisk;
-use crate::support::wait::until_newest_format;
 
 /// The time limit for one program. It is long because the machine may be busy.
 const LIMIT: Duration = Duration::from_secs(300);
@@ -187,7 +186,6 @@ async fn a_full_metaserver_gives_enospc_and_loses_no_closed_file() {
         return;
     };
     cluster.form().await;
-    until_newest_format(&cluster.any_client().await).await;
     let data_servers = DataServers::started(&cluster, 1).await;
     let mut site = Site::new(points, cluster, data_servers);
     site.run(site.python("full_metadata.py").env("METADATA_DISK", at), LIMIT)

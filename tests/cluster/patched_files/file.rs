@@ -6,7 +6,6 @@ use minfs_client::proto::v1::{Handle, Time, Write, WriteRange};
 use minfs_client::{Client, Session};
 
 use crate::support::blocks::{content, put_bytes};
-use crate::support::wait::until_newest_format;
 
 /// More than a DataServer assembles at a time, and no multiple of a chunk.
 pub const BLOCK: usize = 1_500_000;
@@ -37,7 +36,6 @@ impl PatchedFile {
 
     /// The file at `path`, which has these bytes.
     pub async fn open(client: &Client, path: &str, bytes: Vec<u8>) -> PatchedFile {
-        until_newest_format(client).await;
         let handle = Handle {
             target: Some(path.into()),
             inode: client.stat(path).await.unwrap().inode,

@@ -28,7 +28,7 @@ use self::file::{BLOCK, PatchedFile};
 use crate::support::blocks::{DataServers, content};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, connect, connect_with, shared_turn};
 use crate::support::requests;
-use crate::support::wait::{until, until_newest_format};
+use crate::support::wait::until;
 
 /// Each of three DataServers lacks some blocks. No past keeps a block.
 fn setup() -> Setup {
@@ -274,8 +274,6 @@ async fn a_secured_cluster_assembles_for_who_has_a_ticket_and_for_old_clients() 
     cluster.certify(&[&servers[..], &[(Role::User, "anna")]].concat());
     cluster.secure_with_old_clients(Mode::Required, "[127.0.0.0/8]");
     cluster.form().await;
-    // Only that format records which DataServers assemble.
-    until_newest_format(&cluster.any_client().await).await;
     let mut data = DataServers::new(cluster.servers(), 3);
     for n in 0..3 {
         data.start_secured(n, &cluster, Mode::Required, &["--legacy-networks", "127.0.0.0/8"]);

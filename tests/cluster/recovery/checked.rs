@@ -87,7 +87,6 @@ async fn fsck_names_the_files_of_snapshots_and_deep_finds_one_wrong_replica() {
     let _turn = shared_turn();
     let cluster = patient_cluster();
     let (servers, mut data) = (cluster.servers(), DataServers::started(&cluster, 2).await);
-    // The oldest format stores no CRC-32C.
     done(&servers, &["mkdir", "-p", "/dir/sub"]);
     let in_deleted_directory = put_file(&cluster, "/dir/sub/a", 1).await;
     let replaced = put_file(&cluster, "/b", 2).await;

@@ -25,7 +25,6 @@ use crate::support::cluster::Cluster;
 use crate::support::minfs::minfs;
 use crate::support::mount::MountPoints;
 use crate::support::process::{Signal, signal};
-use crate::support::wait::until_newest_format;
 
 /// The numbers of the clients: two for each mount.
 pub const ON_MOUNTS: std::ops::Range<u32> = 20..24;
@@ -58,7 +57,6 @@ impl Mounts {
             slices: length.as_secs() / SLICE.as_secs() + 1,
         };
         let client = cluster.any_client().await;
-        until_newest_format(&client).await;
         let below = (0..mounts.slices).flat_map(|slice| ["names", "sizes"].map(|kind| base(kind, slice)));
         for path in [MOUNTED.to_owned()].into_iter().chain(below) {
             client.create(&path, FileType::Directory).await.unwrap();

@@ -65,6 +65,8 @@ fn crc32c_of(entries: &[pb::Entry]) -> Option<u32> {
 
 impl FromProto<pb::AppendRequest> for AppendEntriesRequest<TypeConfig> {
     fn from_proto(request: pb::AppendRequest) -> Result<Self, DecodeError> {
+        // A leader whose release is too old sends no checksum. Its entries are accepted, so that this node can still
+        // authenticate its clients, and tell them why it refuses their changes.
         if request.crc32c.is_some() && request.crc32c != crc32c_of(&request.entries) {
             return Err(DecodeError::Damaged);
         }
@@ -158,7 +160,6 @@ impl ToProto for VoteRequest<TypeConfig> {
         pb::VoteRequest {
             vote: Some(self.vote.to_proto()),
             last_log_id: self.last_log_id.map(ToProto::to_proto),
-            leadership_transfer: self.leadership_transfer_from.is_some(),
             transferred_by: self.leadership_transfer_from.map(ToProto::to_proto),
         }
     }

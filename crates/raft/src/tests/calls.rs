@@ -413,13 +413,7 @@ async fn invalid_snapshots_are_refused_and_leave_no_files() {
 async fn a_follower_gives_up_its_lease_only_for_a_transfer_that_its_own_leader_has_asked_for() {
     let leader = Vote::new_committed(5, 2);
     let former_leader = Vote::new_committed(4, 3);
-    // The last two requests are those of release 0.6.0, which does not name the leader.
-    for (term, transferred_by, is_granted) in [
-        (6, Some(leader), true),
-        (6, Some(former_leader), false),
-        (6, None, true),
-        (7, None, false),
-    ] {
+    for (transferred_by, is_granted) in [(Some(leader), true), (Some(former_leader), false), (None, false)] {
         let cluster = ClusterId::random();
         let node = TestNode::start("meta-1", Some(cluster)).await;
         let mut caller = Caller::of(&node, cluster).await;
@@ -433,9 +427,8 @@ async fn a_follower_gives_up_its_lease_only_for_a_transfer_that_its_own_leader_h
         node.metrics("it follows the leader", |now| now.vote == leader)
             .await;
         let request = pb::VoteRequest {
-            leadership_transfer: true,
             transferred_by: transferred_by.map(ToProto::to_proto),
-            ..vote_request(term)
+            ..vote_request(6)
         };
         let granted = client
             .vote(caller.stamped(request))
@@ -447,7 +440,7 @@ async fn a_follower_gives_up_its_lease_only_for_a_transfer_that_its_own_leader_h
         let has_ended = began.elapsed() >= Duration::from_millis(node.raft.config().election_timeout_max);
         assert!(
             granted == is_granted || granted && has_ended,
-            "{term}, {transferred_by:?}"
+            "{transferred_by:?}"
         );
     }
 }

@@ -1,9 +1,9 @@
 //! The format gates: constants that give the first format version in which each command, field or rule applies.
 //!
-//! All MetaServers must turn the same log into the same bytes, even while some of them run an older release. So the
-//! leader proposes a new kind of command, and `apply` follows a new rule, only after `Counters::format` has reached the
-//! gate. The leader raises that number when every member can read the new format. `encoding::format_of` finds the gate
-//! of a command.
+//! All MetaServers must turn the same log into the same bytes, whichever release has written that log. So `apply`
+//! follows a new rule only after `Counters::format` has reached the rule's gate. The gates up to [`BASE_FORMAT`] serve
+//! only the replay of old logs and the reading of old states, because no command is proposed in an older format. A gate
+//! above it also holds back the new commands during a rolling upgrade: see `encoding::format_of`.
 //!
 //! The comment of each gate describes the behavior from that format on. A new rule gets its own gate, even if another
 //! gate has the same number. **Never change the number of a released gate.** `docs/formats.md` lists what else a format
@@ -13,8 +13,15 @@
 /// ([`RaiseFormat`](crate::domain::command::UpkeepOp::RaiseFormat)).
 pub const FORMAT: u32 = 17;
 
-/// The oldest format that this server reads. The server keeps writing this format until all members can read a newer
-/// one.
+/// The oldest format in which a cluster accepts changes. It is the format of [`BASE_RELEASE`]. The leader raises an
+/// older state before it proposes any other command.
+pub const BASE_FORMAT: u32 = 17;
+
+/// The oldest release whose MetaServers can run in one cluster with this release.
+pub const BASE_RELEASE: &str = "0.7.0";
+
+/// The oldest format that this server reads. A blank state has this format, because a new member may have to replay a
+/// log that began in it.
 pub const OLDEST_FORMAT: u32 = 5;
 
 /// DataServers have a zone.

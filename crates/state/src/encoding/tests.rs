@@ -1,15 +1,11 @@
 //! Impossible messages are refused, with a message for the client. `storage::tests::golden_commands` has the bytes of every
 //! command and answer, and decodes them.
 
-use minfs_proto::path::CleanPath;
 use minfs_proto::v1;
 use minfs_proto::v1::operation::Operation;
 
 use super::*;
-use crate::domain::command::{
-    Caller, ClientOp, Credential, Limit, Op, Subject, UpkeepOp, UserChange, UserOp,
-};
-use crate::domain::formats::WITH_USERS;
+use crate::domain::command::{Caller, Credential, Limit, Op, Subject, UpkeepOp, UserChange, UserOp};
 
 #[test]
 fn a_batch_in_another_format_is_refused_with_its_number() {
@@ -202,43 +198,14 @@ fn unknown_operations_and_outcomes_are_refused() {
     );
 }
 
-/// Members of a former release cannot read a CRC-32C. The command does without, and a repeat is still the same request.
+/// The label makes a MetaServer stop at an entry that it would misread.
 #[test]
-fn commands_for_old_members_have_no_crc32c() {
-    let finalize = Operation::Finalize(v1::Finalize {
-        target: target("/a"),
-        inode: 7,
-        size: 1,
-        crc32c: Some(3),
-        ..v1::Finalize::default()
-    });
-    let operation = v1::Operation {
-        operation: Some(finalize),
-    };
-    let op = Op::Client(operation_from_proto(operation).unwrap());
-    let mut command = command_by("".into(), op);
-    let (whole, repeated) = (command.clone(), digest(&command.op));
-    assert_eq!(format_of(&command), 7);
-    drop_newer_fields(&mut command, 7);
-    assert_eq!(command, whole);
-    drop_newer_fields(&mut command, 6);
-    assert_ne!(command, whole);
-    assert_eq!(
-        (format_of(&command), digest(&command.op)),
-        (OLDEST_FORMAT, repeated)
-    );
-}
-
-fn command_by(caller: Caller, op: Op) -> Command {
-    Command {
-        max_file_size: None,
-        tenure: None,
-        time_ms: 1,
-        request_id: None,
-        digest: 0,
-        caller,
-        op,
-    }
+fn a_batch_is_labelled_with_the_newest_format_of_its_commands() {
+    let old = Command::upkeep(1, UpkeepOp::AddServedTime { ms: 1 });
+    let new = Command::upkeep(1, UpkeepOp::RaiseFormat { format: FORMAT + 1 });
+    let label = |bytes: Bytes| pb::CommandBatch::decode(bytes).unwrap().version;
+    assert_eq!(label(encode_batch([&old])), BASE_FORMAT);
+    assert_eq!(label(encode_batch([&old, &new, &old])), FORMAT + 1);
 }
 
 fn user(name: &str, limits: Vec<Limit>) -> Caller {
@@ -253,36 +220,6 @@ fn user(name: &str, limits: Vec<Limit>) -> Caller {
             by_policy: Vec::new(),
         }),
     }
-}
-
-/// Old members would allow everything. So they get only commands of the one user who may do everything.
-#[test]
-fn commands_of_users_are_not_for_old_members() {
-    let op = || Op::Upkeep(UpkeepOp::AddServedTime { ms: 1 });
-    for (caller, format) in [
-        (user("admin", vec![]), OLDEST_FORMAT),
-        (user("admin", vec![Limit::ReadOnly]), WITH_USERS),
-        (user("anna", vec![]), WITH_USERS),
-    ] {
-        let mut command = command_by(caller, op());
-        assert_eq!(format_of(&command), WITH_USERS);
-        drop_newer_fields(&mut command, WITH_USERS - 1);
-        assert_eq!(format_of(&command), format, "{command:?}");
-    }
-}
-
-#[test]
-fn a_user_puts_no_content_before_all_members_can_read_it() {
-    let put = ClientOp::Put {
-        target: CleanPath::root().into(),
-        content: Default::default(),
-        checksums: Default::default(),
-        attributes: Default::default(),
-        condition: Default::default(),
-        plan: None,
-    };
-    let command = command_by(user("anna", vec![]), put.into());
-    assert_eq!(format_of(&command), 9);
 }
 
 /// A limit that this release does not know would allow too much if it were ignored.

@@ -1,6 +1,5 @@
 //! Zones, and what operators decide.
 
-use minfs_state::domain::formats::WITH_MOUNTS;
 use minfs_state::domain::state::ServerMode;
 
 use super::*;
@@ -27,7 +26,7 @@ impl Harness {
 }
 
 #[actix::test]
-async fn who_assembles_is_recorded_as_soon_as_the_format_allows_it() {
+async fn who_assembles_is_recorded() {
     let harness = leader_of(5).await;
     let assemblers = || {
         let servers = harness.state.servers().into_iter();
@@ -42,16 +41,8 @@ async fn who_assembles_is_recorded_as_soon_as_the_format_allows_it() {
         ..heartbeat(2, vec![])
     };
     harness.receive(beat(true)).await.unwrap();
-    let format = WITH_MOUNTS;
-    harness.apply(UpkeepOp::RaiseFormat { format }.into());
-    assert_eq!(assemblers(), [0; 0]);
-    harness
-        .actor
-        .send(CheckHealth { at: Instant::now() })
-        .await
-        .unwrap();
     wait_until("it is recorded", || assemblers() == [2]).await;
-    // The DataServer is downgraded to a release that cannot assemble patched blocks.
+    // The DataServer is replaced by a program that cannot assemble patched blocks.
     while !assemblers().is_empty() {
         harness.receive(beat(false)).await.unwrap();
     }

@@ -17,7 +17,6 @@ use minfs_proto::v1;
 use minfs_security::tickets::Operation;
 use minfs_state::domain::access::rights::Demand;
 use minfs_state::domain::command::{ClientOp, Outcome, Refusal, Target};
-use minfs_state::domain::formats::WITH_ALIGNMENT;
 use minfs_state::domain::state::{BlockRun, Stamp};
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::domain::tree::walk::{LastLink, find};
@@ -153,9 +152,7 @@ fn stays_uneven(view: &StateView<'_>, target: &Target) -> Result<bool, StorageEr
     let Ok(Some(entry)) = find(view, Demand::UNCHECKED, target, Stamp::PRESENT, LastLink::Follow)? else {
         return Ok(false);
     };
-    let can_align = entry.can_be_aligned()
-        && view.counters()?.format >= WITH_ALIGNMENT
-        && !Locator::new(view).assemblers(BlockId::default())?.is_empty();
+    let can_align = entry.can_be_aligned() && !Locator::new(view).assemblers(BlockId::default())?.is_empty();
     Ok(entry.is_uneven() && !can_align)
 }
 

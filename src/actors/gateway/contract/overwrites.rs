@@ -14,7 +14,6 @@ use minfs_state::domain::blocks::pieces::runs_of_file;
 use minfs_state::domain::blocks::replicas::replicas_of;
 use minfs_state::domain::command::{ClientOp, Refusal, Target};
 use minfs_state::domain::content::finalize::run_to_end;
-use minfs_state::domain::formats::WITH_PATCHED_BLOCKS;
 use minfs_state::domain::state::{Entry, EntryKind, Right, Stamp};
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::domain::tree::walk::{LastLink, find};
@@ -95,9 +94,6 @@ fn is_overwrite(
 /// Returns whether only old DataServers store the file. They do overwrite blocks in place, so refusing the write would
 /// leave the file with the wrong MD5. A DataServer counts as old if it cannot assemble patched blocks.
 fn is_only_on_old_data_servers(view: &StateView<'_>, file: &Entry) -> Result<bool, StorageError> {
-    if view.counters()?.format < WITH_PATCHED_BLOCKS {
-        return Ok(false);
-    }
     for used in runs_of_file(view, file)? {
         // Readers get inline content from the MetaServers.
         if view.content(used.run.first)?.is_some() {

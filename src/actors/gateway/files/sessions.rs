@@ -8,7 +8,6 @@ use minfs_proto::v1;
 use minfs_proto::v1::file_system_client::FileSystemClient;
 use minfs_proto::v1::operation_result::Result as P;
 use minfs_state::domain::command::{Op, Outcome};
-use minfs_state::domain::formats::WITH_LEASES;
 use minfs_state::domain::mounts::claims::Leases;
 use minfs_state::domain::mounts::sessions;
 use minfs_state::domain::state::{SessionId, Stamp};
@@ -117,7 +116,7 @@ pub(super) async fn renew(
     Ok(v1::RenewSessionResponse {
         stamp: last_stamp.0,
         holder_has_ended,
-        leases: renew_leases(backend, call, session, request.waits).await?,
+        leases: Some(renew_leases(backend, call, session, request.waits).await?),
         time_ms: unix_ms(),
         max_file_size: backend.settings.max_file_size,
         plan: Some(v1::AllocationPlan {
@@ -172,24 +171,23 @@ async fn renew_leases(
     call: &Call,
     session: SessionId,
     waits: bool,
-) -> Result<Option<v1::LeaseRenewal>, Failure> {
+) -> Result<v1::LeaseRenewal, Failure> {
     let state = &backend.scanner.state;
     let until = call.deadline.halfway().min(Instant::now() + POLL);
     let mut is_granted = false;
     loop {
         let recalled = state.next_recall(session);
-        let (format, renewal) =
-            state.read(|view| Ok((view.counters()?.format, table::renewal(&Leases(view), session.0)?)))?;
+        let renewal = state.read(|view| table::renewal(&Leases(view), session.0))?;
         is_granted |= renewal.is_granted;
         let goes_on =
             waits && renewal.is_granted && tokio::time::timeout_at(until.into(), recalled).await.is_ok();
         if !goes_on {
-            return Ok((format >= WITH_LEASES).then_some(v1::LeaseRenewal {
+            return Ok(v1::LeaseRenewal {
                 is_granted,
                 generation: renewal.generation,
                 give_back: renewal.give_back,
                 downgrade: renewal.downgrade,
-            }));
+            });
         }
     }
 }

@@ -5,7 +5,6 @@ use minfs_proto::admin::{
     SetErasureCodingResponse,
 };
 use minfs_proto::ids::{BlockId, ServerId};
-use minfs_proto::refusals;
 use minfs_proto::shards::{CODED_BELOW, Scheme};
 use minfs_state::domain::blocks::failure_domains::{DISK_ZONE, FailureDomains, bearable, counts_of};
 use minfs_state::domain::command::{Refusal, UpkeepOp};
@@ -87,9 +86,6 @@ pub(super) async fn set(
     if let Some(scheme) =
         scheme.filter(|_| redundancy(&reports, scheme, replication, counters.next_block).is_none())
     {
-        if reports.awaits_format {
-            return Err(refusals::format_not_raised().into());
-        }
         let (count, width) = (takers(&reports).count(), scheme.width());
         let closed = reports
             .listed()

@@ -329,7 +329,6 @@ impl Handler<GetDataServerReports> for Neighbour {
             written_replicas: None,
             refused_for_space: 0,
             is_recording: false,
-            awaits_format: false,
         })
     }
 }

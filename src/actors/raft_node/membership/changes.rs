@@ -6,7 +6,7 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use minfs_raft::types::{Leaving, Node, NodeId, TypeConfig};
-use minfs_state::encoding::FORMAT;
+use minfs_state::encoding::{BASE_FORMAT, FORMAT};
 use openraft::RaftMetrics;
 
 use super::FoundPeer;
@@ -43,8 +43,8 @@ pub(super) enum MembershipStep {
     RemoveLearners(BTreeSet<NodeId>),
     /// Changes the records of members: their addresses, or whether they leave.
     SetNodes(BTreeMap<NodeId, Node>),
-    /// Lets the state use a newer format, which all members can read.
-    RaiseFormat(u32),
+    /// Lets the state use a newer format, which all members can read, except perhaps the `absent` ones.
+    RaiseFormat { format: u32, absent: Vec<String> },
     /// Transfers leadership, because this leader is leaving. The nodes in `leaving` must not become the new leader.
     HandOver { leaving: BTreeSet<NodeId> },
 }
@@ -82,9 +82,15 @@ impl fmt::Display for MembershipStep {
                 });
                 write!(f, "{}", nodes.collect::<Vec<_>>().join("; "))
             }
-            MembershipStep::RaiseFormat(format) => write!(
+            MembershipStep::RaiseFormat { format, absent } if absent.is_empty() => write!(
                 f,
                 "all MetaServers can read format {format}, so the state uses it from now on. An older release cannot read it"
+            ),
+            MembershipStep::RaiseFormat { format, absent } => write!(
+                f,
+                "a majority of the MetaServers can read format {format}, so the state uses it from now on. No answer from {}: \
+                 start only this release there, because an older one cannot read the state",
+                absent.join(" and ")
             ),
             MembershipStep::HandOver { .. } => {
                 write!(f, "this node leaves the cluster, so another one must lead")
@@ -126,7 +132,35 @@ pub(super) fn raise_format(
         peer.map_or(if is_one_program { FORMAT } else { 0 }, |peer| peer.format)
     });
     let format = readable.min()?.min(FORMAT);
-    (format > now).then_some(MembershipStep::RaiseFormat(format))
+    let absent = Vec::new();
+    (format > now).then_some(MembershipStep::RaiseFormat { format, absent })
+}
+
+/// Returns the change that raises a state below [`BASE_FORMAT`]. `found` contains the nodes that answer and can read
+/// that format, including this node.
+///
+/// The cluster accepts no change until then, so absent members are not waited for. The release that they had cannot
+/// run beside this one anyway. But a majority must answer, so that the cluster never depends on members that would stop
+/// at the new format.
+pub(super) fn raise_to_base(
+    metrics: &RaftMetrics<TypeConfig>,
+    found: &[FoundPeer],
+    is_one_program: bool,
+) -> Option<MembershipStep> {
+    if let Some(step) = raise_format(metrics, found, BASE_FORMAT - 1, is_one_program) {
+        return Some(step);
+    }
+    let membership = metrics.membership_config.membership();
+    let mut voter_sets = membership.get_joint_config().iter();
+    if !voter_sets.all(|voters| has_majority(voters, found)) {
+        return None;
+    }
+    let names = membership.nodes().map(|(_, node)| &node.name);
+    let absent = names.filter(|name| found.iter().all(|peer| peer.peer.id != **name));
+    Some(MembershipStep::RaiseFormat {
+        format: BASE_FORMAT,
+        absent: absent.cloned().collect(),
+    })
 }
 
 /// Returns the change that a responding member needs, if any: to be added as a learner, to have its addresses updated,

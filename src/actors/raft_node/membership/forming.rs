@@ -77,7 +77,7 @@ impl Membership {
         while !self.raft.is_initialized().await.unwrap_or(true) {
             let found = self.find_peers().await;
             // If a node without configured peers has been given a cluster id, it must come from the leader of an
-            // existing cluster. A leader of an older release gives no other sign that this node is a member.
+            // existing cluster. That leader adds this node only afterwards, so this node must not form one meanwhile.
             if let Some(cluster) = self
                 .identity
                 .cluster()
@@ -91,6 +91,8 @@ impl Membership {
                     unclaimed = false;
                     self.form(cluster, &found).await;
                 }
+                // The log has the reason already.
+                FormingStep::Wait(_) if !self.outdated.is_empty() => {}
                 FormingStep::Wait(why) if began.elapsed() >= LOG_AFTER.max(wait + 2 * CHECK_INTERVAL) => {
                     self.log_throttled(log::Level::Warn, format!("this node has no data: {why}"));
                 }

@@ -11,13 +11,14 @@ use minfs_proto::address::HostPort;
 use minfs_raft::identity::ClusterId;
 use minfs_raft::types::{Leaving, Node, NodeId, TypeConfig};
 use minfs_state::domain::command::Refusal;
-use minfs_state::domain::formats::WITH_ENCRYPTION;
+use minfs_state::domain::formats::BASE_FORMAT;
 use openraft::{RaftMetrics, ServerState};
 use tokio::sync::oneshot;
 
 use super::changes::{MembershipStep, has_majority};
 use super::{FoundPeer, Membership};
 use crate::raft_node::consensus::WriteError;
+use crate::raft_node::format::describe_outdated;
 use crate::raft_node::messages::ProposeError;
 use crate::raft_node::settings::Peer;
 
@@ -137,12 +138,10 @@ impl Membership {
                 error.0
             ))
         })?;
-        let peer = Peer {
-            id: answer.name.clone(),
-            raft_addr: address.to_owned(),
-            grpc_addr: String::new(),
-        };
-        self.found(peer, answer).map_err(refuse)
+        if answer.format < BASE_FORMAT {
+            return Err(refuse(describe_outdated(&[answer.name], BASE_FORMAT)));
+        }
+        self.found(answer).map_err(refuse)
     }
 
     /// Checks that the node at `address` may join, and returns the change that adds it as a learner. Returns `None` if
@@ -255,7 +254,6 @@ fn check_all_encrypt(metrics: &RaftMetrics<TypeConfig>, found: &[FoundPeer]) -> 
     let flaws = metrics.membership_config.nodes().filter_map(|(id, node)| {
         let why = match found.iter().find(|peer| peer.incarnation == *id) {
             None => "it does not answer, so nobody knows whether it is encrypted",
-            Some(peer) if peer.format < WITH_ENCRYPTION => "its release knows no encryption",
             Some(peer) => peer.lacks_encryption.as_deref()?,
         };
         Some(format!("MetaServer {}: {why}", node.name))

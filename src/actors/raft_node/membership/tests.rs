@@ -125,25 +125,38 @@ fn learners_of_old_incarnations_are_removed() {
     );
 }
 
+fn raise(format: u32, absent: &[&str]) -> Option<MembershipStep> {
+    let absent = absent.iter().map(ToString::to_string).collect();
+    Some(MembershipStep::RaiseFormat { format, absent })
+}
+
 #[test]
 fn the_format_is_raised_when_every_member_can_read_a_newer_one() {
     let metrics = metrics(&[(1, "a", true), (2, "b", true), (3, "c", false)], 9, &[]);
     let raised = |found: &[FoundPeer], now| raise_format(&metrics, found, now, false);
     let mut all = [found("a", 1), found("b", 2), found("c", 3)];
-    assert_eq!(
-        raised(&all, OLDEST_FORMAT),
-        Some(MembershipStep::RaiseFormat(FORMAT))
-    );
+    assert_eq!(raised(&all, FORMAT - 1), raise(FORMAT, &[]));
     assert_eq!(raised(&all, FORMAT), None);
-    assert_eq!(
-        raised(&all[..2], OLDEST_FORMAT),
-        None,
-        "c may have an older release"
-    );
+    assert_eq!(raised(&all[..2], FORMAT - 1), None, "c may have an older release");
     all[2].format = FORMAT + 1;
     assert_eq!(raised(&all, FORMAT), None, "this leader cannot read it");
-    all[1].format = OLDEST_FORMAT;
-    assert_eq!(raised(&all, OLDEST_FORMAT), None);
+    all[1].format = FORMAT - 1;
+    assert_eq!(raised(&all, FORMAT - 1), None);
+}
+
+#[test]
+fn old_data_are_raised_as_soon_as_a_majority_answers() {
+    let metrics = metrics(&[(1, "a", true), (2, "b", true), (3, "c", true)], 9, &[]);
+    let all = [found("a", 1), found("b", 2), found("c", 3)];
+    assert_eq!(raise_to_base(&metrics, &all, false), raise(FORMAT, &[]));
+    assert_eq!(
+        raise_to_base(&metrics, &all[..2], false),
+        raise(BASE_FORMAT, &["c"])
+    );
+    assert_eq!(raise_to_base(&metrics, &all[..1], false), None);
+    let refilled = [found("a", 1), found("b", 20)];
+    assert_eq!(raise_to_base(&metrics, &refilled, false), None, "b does not vote");
+    assert_eq!(raise_to_base(&metrics, &all[..1], true), raise(FORMAT, &[]));
 }
 
 #[test]
@@ -326,7 +339,7 @@ fn a_node_that_cannot_become_a_member_is_refused() {
         assert!(refusal.message.contains(why), "{}", refusal.message);
     };
     refused(&|new| new.blank = false, "delete its data directory");
-    refused(&|new| new.format = OLDEST_FORMAT, "cannot read the state");
+    refused(&|new| new.format = FORMAT - 1, "cannot read the state");
     refused(
         &|new| new.cluster = Some(ClusterId::random()),
         "belongs to cluster",

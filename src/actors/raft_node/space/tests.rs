@@ -7,7 +7,7 @@ use futures::future::LocalBoxFuture;
 use minfs_raft::types::{Batch, BatchOutcome, Node};
 use minfs_state::domain::command::{Applied, Command, Outcome, UpkeepOp};
 use minfs_state::domain::state::Stamp;
-use minfs_state::encoding::OLDEST_FORMAT;
+use minfs_state::encoding::FORMAT;
 use minfs_state::space::LAST_BYTES;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -331,7 +331,7 @@ impl Fixture {
             Rc::new(FakePeers(leader_answer.unwrap_or(ProposeError::Overloaded))),
             testing::planner(&TestState::empty(), 1),
             applied_rx,
-            watch::channel(OLDEST_FORMAT).1,
+            watch::channel(FORMAT).1,
             enough_space(),
         )
         .start();

@@ -121,21 +121,6 @@ async fn followers_reclaim_nothing() {
 }
 
 #[actix::test]
-async fn the_root_of_a_new_cluster_gets_a_time_before_any_client_writes() {
-    let mut harness = Harness::with(settings(), TestState::empty());
-    let root_time = |harness: &Harness| {
-        let root = harness.state.reader().read(|view| view.directory(InodeId::ROOT));
-        root.unwrap().unwrap().mtime_ms
-    };
-    assert_eq!(root_time(&harness), 0);
-    harness.gate.add_permits(100);
-    harness.becomes(1, Role::Leader).await;
-    wait_until("the root has a time", || root_time(&harness) > 0).await;
-    assert_eq!(harness.next_proposal().await, reclaim(Stamp::PRESENT));
-    assert_eq!(harness.reclaims().await, [], "once is enough");
-}
-
-#[actix::test]
 async fn a_deleted_tree_is_reclaimed_by_one_command_after_the_other() {
     let mut harness = Harness::new(settings());
     harness.becomes(1, Role::Leader).await;

@@ -1,7 +1,6 @@
 //! Raises the format version of the state. `apply` calls this rule.
 //!
-//! The cluster switches to a new format only when all members can read it. Until then, each member can be downgraded to
-//! the previous release.
+//! Old logs raise the format in several steps, and a leader may repeat a step that is in the log already.
 //!
 //! Invariant: the format version never decreases.
 

@@ -120,7 +120,10 @@ fn perform_bounded<T: Tables>(
 /// Sets the mtime of the root directory when the first command is applied. A new state is created without reading a
 /// clock, so its root has no mtime yet.
 fn date_root<T: Tables>(tables: &mut T, now: i64) -> Result<(), T::Error> {
-    if let Some(root) = root_without_time(tables)? {
+    if tables.counters()? == Counters::default()
+        && let Some(root) = tables.directory(InodeId::ROOT)?
+        && root.mtime_ms == 0
+    {
         let root = Directory {
             mtime_ms: now,
             ..root
@@ -128,19 +131,6 @@ fn date_root<T: Tables>(tables: &mut T, now: i64) -> Result<(), T::Error> {
         tables.put_directory(InodeId::ROOT, &root)?;
     }
     Ok(())
-}
-
-/// Returns the record of the root directory if no command has been applied yet. The next command, of any kind, sets the
-/// root's mtime.
-///
-/// # Errors
-/// Fails if the tables cannot be read.
-pub fn root_without_time<T: ReadTables>(tables: &T) -> Result<Option<Directory>, T::Error> {
-    if tables.counters()? != Counters::default() {
-        return Ok(None);
-    }
-    let root = tables.directory(InodeId::ROOT)?;
-    Ok(root.filter(|root| root.mtime_ms == 0))
 }
 
 fn perform<T: Tables>(tables: &mut Metered<'_, T>, command: &Command) -> Result<Applied, Stop<T::Error>> {

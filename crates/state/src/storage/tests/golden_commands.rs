@@ -673,7 +673,7 @@ fn the_encoding_of_log_entries_does_not_change() {
             &[0x08, version], // 1 version
             &nested(0x12, &[&common, &golden]),
         ]);
-        let encoded = encoding::encode_batch(std::slice::from_ref(&command));
+        let encoded = batch_of_format(version, std::slice::from_ref(&command));
         assert_eq!(encoded, golden, "{command:?}: {BUMP}");
         assert_eq!(encoding::decode_batch(&golden).unwrap(), [command]);
     }
@@ -729,7 +729,11 @@ fn the_encoding_of_limits_in_log_entries_does_not_change() {
             ..at(0, op)
         };
         let golden = joined(&[b"\x08\x0c", &nested(0x12, &[b"\x22\x04anna", golden])]);
-        assert_eq!(encoding::encode_batch([&command]), golden, "{command:?}: {BUMP}");
+        assert_eq!(
+            batch_of_format(12, std::slice::from_ref(&command)),
+            golden,
+            "{command:?}: {BUMP}"
+        );
         assert_eq!(encoding::decode_batch(&golden).unwrap(), [command]);
     }
 }
@@ -786,7 +790,7 @@ fn the_encoding_of_users_in_log_entries_does_not_change() {
         let golden = joined(&[b"\xb2\x01", &[golden.len() as u8], &golden]);
         let common = b"\x08\x96\x01\x22\x04anna";
         let golden = joined(&[b"\x08\x08", &nested(0x12, &[common, &golden, &subject_bytes])]);
-        let encoded = encoding::encode_batch(std::slice::from_ref(&command));
+        let encoded = batch_of_format(8, std::slice::from_ref(&command));
         assert_eq!(encoded, golden, "{command:?}: {BUMP}");
         assert_eq!(encoding::decode_batch(&golden).unwrap(), [command]);
     }

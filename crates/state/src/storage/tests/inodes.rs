@@ -488,7 +488,7 @@ fn the_commands_and_records_of_mounts_do_not_change() {
         rig.request(session, 300, &steps),
         UpkeepOp::TidySessions { ended, through }.into(),
     ];
-    let bytes = encoding::encode_batch(&ops.clone().map(|op| at(150, op)));
+    let bytes = batch_of_format(13, &ops.clone().map(|op| at(150, op)));
     for op in ops {
         rig.ok(op);
     }

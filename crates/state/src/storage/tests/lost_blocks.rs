@@ -43,7 +43,7 @@ fn the_command_does_not_change() {
         &nested(0x12, &[b"\x08\x01\x22\x04anna\x9a\x03\x0d", &run]),
     ]);
     let commands = [at(1, place(5, 6, &[3]))];
-    assert_eq!(encoding::encode_batch(&commands), golden, "{BUMP}");
+    assert_eq!(batch_of_format(13, &commands), golden, "{BUMP}");
     assert_eq!(encoding::decode_batch(&golden).unwrap(), commands);
 }
 
@@ -57,6 +57,6 @@ fn the_command_that_sets_the_replication_does_not_change() {
         count: 6,
     }];
     let commands = [at(1, UpkeepOp::SetReplication { runs, replicas: 3 }.into())];
-    assert_eq!(encoding::encode_batch(&commands), golden, "{BUMP}");
+    assert_eq!(batch_of_format(15, &commands), golden, "{BUMP}");
     assert_eq!(encoding::decode_batch(&golden).unwrap(), commands);
 }

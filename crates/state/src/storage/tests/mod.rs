@@ -129,6 +129,15 @@ fn log_id(index: u64) -> pb::LogId {
     }
 }
 
+/// Encodes a log entry as a release of this `format` did, which differs only in the label.
+fn batch_of_format(format: u8, commands: &[Command]) -> Vec<u8> {
+    let mut bytes = encoding::encode_batch(commands).to_vec();
+    // 1 version
+    assert_eq!(bytes[0], 0x08);
+    bytes[1] = format;
+    bytes
+}
+
 fn entry(index: u64, commands: &[Command]) -> LogRecord {
     LogRecord {
         log_id: log_id(index),

@@ -2,10 +2,10 @@
 
 use super::*;
 use crate::domain::command::Expected;
-use crate::domain::formats::{WITH_CREATION_TIMES, WITH_MOUNTS};
+use crate::domain::formats::WITH_CREATION_TIMES;
 use crate::domain::mounts::sessions::has_met_lock_of;
 use crate::domain::state::Hold;
-use crate::encoding::{decode_batch, drop_newer_fields, encode_batch, format_of};
+use crate::encoding::{decode_batch, encode_batch};
 use crate::storage::codec;
 use crate::storage::tests::golden::BUMP;
 
@@ -128,12 +128,6 @@ fn a_step_is_refused_unless_what_it_expects_holds() {
             "{expected:?} {op:?}"
         );
     }
-
-    // Members of the last release would ignore it, and differ.
-    let mut command = at(0, rig.request_if(session, kind(true), remove("/d", false)));
-    assert_eq!(format_of(&command), WITH_CREATION_TIMES);
-    drop_newer_fields(&mut command, WITH_CREATION_TIMES - 1);
-    assert_eq!(format_of(&command), WITH_MOUNTS);
 }
 
 #[test]

@@ -54,7 +54,7 @@ fn the_records_of_patched_blocks_do_not_change() {
         &nested(0x12, &[b"\x08\x01\x22\x04anna", b"\x92\x03\x04\x08\x01\x10\x01"]),
     ]);
     let commands = [at(1, op)];
-    assert_eq!(encoding::encode_batch(&commands), golden, "{BUMP}");
+    assert_eq!(batch_of_format(13, &commands), golden, "{BUMP}");
     assert_eq!(encoding::decode_batch(&golden).unwrap(), commands);
 }
 
@@ -155,7 +155,7 @@ fn the_commands_of_patched_blocks_do_not_change() {
             &nested(0x12, &[b"\x08\x01\x22\x04anna", &client]),
         ]);
         let commands = [at(1, op)];
-        assert_eq!(encoding::encode_batch(&commands), golden, "{BUMP}");
+        assert_eq!(batch_of_format(format, &commands), golden, "{BUMP}");
         assert_eq!(encoding::decode_batch(&golden).unwrap(), commands);
     }
 }

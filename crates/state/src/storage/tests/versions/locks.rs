@@ -589,7 +589,11 @@ fn the_encoding_of_locks_does_not_change() {
             b"\xa2\x03\x04\x08\x02\x10\x03",
         ];
         let golden = joined(&[b"\x08\x0d", &nested(0x12, &[b"\x22\x04anna", &bytes.concat()])]);
-        assert_eq!(encoding::encode_batch([&command]), golden, "{command:?}");
+        assert_eq!(
+            batch_of_format(13, std::slice::from_ref(&command)),
+            golden,
+            "{command:?}"
+        );
         assert_eq!(encoding::decode_batch(&golden).unwrap(), [command]);
     }
 }
