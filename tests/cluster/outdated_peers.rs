@@ -96,7 +96,7 @@ fn cluster_of(nodes: usize) -> Cluster {
 
 fn assert_refused(servers: &str, arguments: &[&str], why: &str) {
     let command = minfs(servers, arguments).spawn().unwrap();
-    refused(&ended(command, why), 1, why);
+    refused(&ended(command, why), 5, why);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -67,7 +67,7 @@ fn op_to_proto(op: &Op) -> pb::command::Op {
 /// The digest is the XXH3-64 of the encoded operations, without these fields:
 ///
 /// - The leader's allocation plans and encrypted secrets, because they differ in every attempt.
-/// - All CRC-32C values, `before` and the purpose of a copy, because members of older releases do not know these fields.
+/// - All CRC-32C values, `before` and the purpose of a copy, because the first formats lacked these fields.
 ///
 /// The replicated state stores digests, so the way they are computed must never change.
 pub fn digest(op: &Op) -> u64 {
