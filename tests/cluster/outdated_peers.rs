@@ -5,6 +5,7 @@ use std::process::Command;
 
 use futures::stream::BoxStream;
 use minfs::encoding::BASE_FORMAT;
+use minfs_proto::admin::ChangeMembersRequest;
 use minfs_proto::raft as pb;
 use minfs_proto::raft::peer_service_server::{PeerService, PeerServiceServer};
 use tokio::sync::oneshot;
@@ -128,7 +129,17 @@ async fn old_data_are_only_read_beside_an_outdated_member_and_raised_when_it_sto
     let _peer = start_outdated_peer(&cluster);
     cluster.logged(0, UPGRADE_IT).await;
     done(&server, &["mkdir", "/still-accepted"]);
-    assert_refused(&server, &["node", "add", &cluster.node(1).raft_addr], UPGRADE_IT);
+    let addition = ChangeMembersRequest {
+        add: cluster.node(1).raft_addr.clone(),
+        ..Default::default()
+    };
+    let error = cluster
+        .client(0)
+        .await
+        .change_members(addition)
+        .await
+        .unwrap_err();
+    assert!(error.to_string().contains(UPGRADE_IT), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
