@@ -27,7 +27,7 @@ use crate::actors::raft_node::messages::{
     AwaitRead, GetStatus, LeadershipChanged, NodeStatus, RaftStatus, Role,
 };
 use crate::actors::scheduler::messages::{GetUpkeepStatus, UpkeepStatus};
-use crate::actors::surveyor::GetTolerance;
+use crate::actors::surveyor::messages::{GetSiteReports, GetTolerance};
 use crate::backups::BackupStatus;
 use crate::domain::state::{ServerMode, ServerStatus};
 use crate::domain::tables::ReadTables;
@@ -54,6 +54,8 @@ pub struct Monitor {
     pub get_upkeep: Recipient<GetUpkeepStatus>,
     /// Asks the surveyor actor how many failures the cluster can survive.
     pub get_tolerance: Recipient<GetTolerance>,
+    /// Asks the surveyor actor for the reports of `minfs backup follow`.
+    pub get_site_reports: Recipient<GetSiteReports>,
     /// Read access to this node's copy of the metadata.
     pub state: StateReader,
     /// The metrics of the gRPC requests that this node serves.
@@ -68,8 +70,6 @@ pub struct Monitor {
     pub keep_past: Duration,
     /// The status of scheduled backups. It is `None` if no backups are scheduled, or if this node is not the leader.
     pub backups: watch::Receiver<Option<BackupStatus>>,
-    /// The reports of `minfs backup follow`.
-    pub followers: crate::actors::followers::Followers,
 }
 
 impl Monitored for Monitor {
@@ -130,7 +130,9 @@ impl Monitored for Monitor {
             let reports = reports.filter(|reports| reports.generation > 0);
             if let (Some(reports), Some(orders), Some(upkeep)) = (reports, orders, upkeep) {
                 data_servers(&mut registry, &reports);
-                followers(&mut registry, self.followers.all(&self.state).unwrap_or_default());
+                if let Some(Ok(site)) = ask(&self.get_site_reports, GetSiteReports).await {
+                    followers(&mut registry, site.followers);
+                }
                 replicas(&mut registry, &orders, &upkeep);
                 if let Err(error) = self.files(&mut registry, &upkeep) {
                     log::error!("the metrics of files cannot be read: {error}");

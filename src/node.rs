@@ -208,6 +208,7 @@ impl Node {
             removed,
             format: core.format.clone(),
             state: core.reader.clone(),
+            clock: core.clock.clone(),
             lacks_encryption: core.settings.lacks_encryption(),
         };
         let mut tasks = start_tasks(&core, &actors.raft_node, ports, bootstrap, failed.clone());
@@ -398,6 +399,7 @@ fn serve_peers(
     let raft_server = RaftServer::new(raft.clone(), identity.clone(), &snapshots, core.space.subscribe())
         .map_err(|error| core.data_error(error))?
         .voting_from(core.lease.ends, core.patience.clone())
+        .with_clocks(core.peer_clocks.clone())
         .without_encryption(
             core.settings
                 .lacks_encryption()

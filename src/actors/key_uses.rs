@@ -7,6 +7,7 @@
 use std::time::{Duration, Instant};
 
 use actix::Recipient;
+use minfs_raft::clock::Clock;
 use minfs_state::domain::command::{Caller, UpkeepOp};
 use minfs_state::domain::formats::WITH_KEY_LABELS;
 use minfs_state::domain::state::Key;
@@ -15,7 +16,6 @@ use minfs_state::storage::StateReader;
 use tokio::sync::mpsc;
 
 use crate::raft_node::messages::Propose;
-use crate::unix_ms;
 
 /// A use is recorded only if the recorded one differs from it by more than this many milliseconds.
 const PRECISION_MS: u64 = 10 * 60_000;
@@ -35,21 +35,21 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug, Default)]
 pub struct KeyUses(Option<mpsc::Sender<(String, String)>>);
 
-fn is_due(key: &Key) -> bool {
-    unix_ms().abs_diff(key.used_ms) > PRECISION_MS
+fn is_due(key: &Key, now_ms: i64) -> bool {
+    now_ms.abs_diff(key.used_ms) > PRECISION_MS
 }
 
 impl KeyUses {
     /// Starts the task, which ends with the last handle.
-    pub fn start(state: StateReader, raft_node: Recipient<Propose>) -> Self {
+    pub fn start(state: StateReader, clock: Clock, raft_node: Recipient<Propose>) -> Self {
         let (sender, uses) = mpsc::channel(MAX_WAITING);
-        actix::spawn(record(state, raft_node, uses));
+        actix::spawn(record(state, clock, raft_node, uses));
         KeyUses(Some(sender))
     }
 
-    /// Reports that a request has used the `key` of `user`.
-    pub(crate) fn note(&self, user: &str, key: &Key) {
-        if let Some(sender) = self.0.as_ref().filter(|_| is_due(key)) {
+    /// Reports that a request has used the `key` of `user` at the cluster's time `now_ms`.
+    pub(crate) fn note(&self, user: &str, key: &Key, now_ms: i64) {
+        if let Some(sender) = self.0.as_ref().filter(|_| is_due(key, now_ms)) {
             let _ = sender.try_send((user.to_owned(), key.id.clone()));
         }
     }
@@ -57,6 +57,7 @@ impl KeyUses {
 
 async fn record(
     state: StateReader,
+    clock: Clock,
     raft_node: Recipient<Propose>,
     mut uses: mpsc::Receiver<(String, String)>,
 ) {
@@ -70,7 +71,9 @@ async fn record(
             let Ok((WITH_KEY_LABELS.., Some(user))) = found else {
                 return false;
             };
-            user.keys.iter().any(|key| key.id == *id && is_due(key))
+            user.keys
+                .iter()
+                .any(|key| key.id == *id && is_due(key, clock.unix_ms()))
         });
         for keys in std::mem::take(&mut keys).chunks(MAX_KEYS) {
             let proposal = Propose {

@@ -9,7 +9,9 @@
 //! - [`delivery`] copies the content of small files, which the MetaServers store at first, to DataServers.
 //! - [`scheduler`] runs the upkeep: repair, rebalancing, garbage collection and expiry.
 //! - [`sealer`] records the checksums of blocks whose writers sent none.
-//! - [`surveyor`] computes how many zones, hosts or disks the cluster can lose without losing data.
+//! - [`surveyor`] computes how many zones, hosts or disks the cluster can lose without losing data. It also keeps
+//!   what servers and followers report about the site.
+//! - [`timekeeper`] derives the cluster's time from the clocks of the MetaServers.
 //! - [`auditor`] checks that all MetaServers have the same state.
 //! - [`registrar`] registers this node in etcd.
 //!
@@ -27,9 +29,9 @@ use actix::{Actor, AsyncContext, Context, Handler, Message};
 pub mod auditor;
 pub mod data_servers;
 pub mod delivery;
-pub mod followers;
 pub mod gateway;
 pub mod key_uses;
+mod leader_work;
 pub mod proposer;
 pub mod raft_node;
 pub mod registrar;
@@ -39,8 +41,7 @@ pub mod store;
 pub mod surveyor;
 #[cfg(test)]
 mod testing;
-
-pub use minfs_raft::clock::unix_ms;
+pub mod timekeeper;
 
 /// Returns the current time on tokio's clock. That clock also drives the timers of the actors, so a test can pause the
 /// time and the timers together.

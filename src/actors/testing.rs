@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use actix::{Actor, ActorContext, Addr, Context, Handler, Message, Recipient, ResponseFuture};
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
+use minfs_raft::clock::Clock;
 use minfs_state::domain::blocks::placement::Replicas;
 use minfs_state::domain::command::{AllocationPlan, Applied, Op, UpkeepOp};
 use minfs_state::domain::state::{ALL_OWN, Checksums, DataServer, ServerMode, ServerStatus, Stamp};
@@ -246,7 +247,7 @@ pub fn planner(state: &TestState, at_least: u32) -> AllocationPlanner {
         balance_rate: 1 << 20,
     };
     let contacts = watch::Sender::new(Contacts::default());
-    AllocationPlanner::new(settings, state.reader(), contacts.subscribe())
+    AllocationPlanner::new(settings, state.reader(), Clock::default(), contacts.subscribe())
 }
 
 /// The removal of a block from the DataServer with this number.

@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
 use self::directory::OldDirectory;
-use crate::actors::unix_ms;
 use crate::config::NodeSettings;
 use crate::node::restore::FirstNode;
+use crate::raft::clock::own_ms;
 use crate::raft::identity::ClusterId;
 use crate::storage::Storage;
 
@@ -84,7 +84,7 @@ impl Conversion {
     pub async fn run(self) -> io::Result<ClusterId> {
         let newest = &self.old[0];
         let state = newest.state()?;
-        let write = async |storage: &mut Storage| export::write(state, newest.last, unix_ms(), storage);
+        let write = async |storage: &mut Storage| export::write(state, newest.last, own_ms(), storage);
         self.node.begin(newest.cluster, write).await
     }
 }

@@ -5,7 +5,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use minfs_client::{Client, Options, Source};
 use minfs_daemon::addresses;
+use minfs_security::Tls;
 use minfs_security::old_clients::OldClients;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
@@ -14,24 +16,22 @@ use super::core::Core;
 use crate::actors::auditor::AuditorActor;
 use crate::actors::data_servers::allocation::AllocationPlanner;
 use crate::actors::data_servers::{DataServersActor, DataServersSettings};
-use crate::actors::followers::Followers;
+use crate::actors::delivery::DeliveryActor;
 use crate::actors::gateway::{
     self, AuditorClient, GatewayActor, GatewayNeighbours, GatewaySettings, MembershipClient, RaftNodeClient,
-    RegistryClient, SchedulerClient, StoreClient,
+    RegistryClient, SchedulerClient, StoreClient, SurveyorClient,
 };
 use crate::actors::key_uses::KeyUses;
 use crate::actors::raft_node::consensus::Openraft;
-use crate::actors::raft_node::messages::LeadershipChanged;
+use crate::actors::raft_node::messages::{LeadershipChanged, Subscribe};
 use crate::actors::raft_node::{RaftNodeActor, RaftNodeSettings};
 use crate::actors::registrar::{Registrar, RegistrarSettings};
 use crate::actors::scheduler::{SchedulerActor, SchedulerNeighbours, SchedulerSettings};
-use crate::actors::sealer::{SealerNeighbours, seal};
+use crate::actors::sealer::{SealerActor, SealerNeighbours};
 use crate::actors::surveyor::{SurveyorActor, SurveyorNeighbours};
-use crate::actors::unix_ms;
 use crate::backups::{BackupStatus, Schedule, make_backups};
 use crate::config::{Config, History};
 use crate::connections::{self, Threads};
-use crate::delivery::deliver;
 use crate::domain::blocks::placement::Replicas;
 use crate::domain::upkeep::tolerance::{Backup, Defect};
 use crate::monitoring::Monitor;
@@ -40,8 +40,8 @@ use crate::monitoring::Monitor;
 /// pass.
 const UPKEEP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The addresses of the running actors. The store actor is in [`Core`]. The auditor is omitted, because the node sends
-/// it no messages.
+/// The addresses of the running actors. The store and the timekeeper start with the [`Core`]. The other actors are
+/// omitted, because the node sends them no messages.
 pub(super) struct Actors {
     pub raft_node: Addr<RaftNodeActor>,
     pub data_servers: Addr<DataServersActor>,
@@ -74,17 +74,9 @@ impl Actors {
         )
         .start();
         let backups = start_backups(core, &leadership);
-        let followers = Followers::default();
-        let surveyor = start_surveyor(
-            core,
-            &raft_node,
-            &data_servers,
-            backups.clone(),
-            followers.clone(),
-        );
+        let surveyor = start_surveyor(core, &raft_node, &data_servers, backups.clone());
         let calls = gateway::count_calls();
         let monitor = Monitor {
-            followers: followers.clone(),
             leadership: leadership.clone(),
             await_read: raft_node.clone().recipient(),
             get_status: raft_node.clone().recipient(),
@@ -99,12 +91,16 @@ impl Actors {
             keep_past: core.settings.config.history.keep,
             backups,
             get_tolerance: surveyor.clone().recipient(),
+            get_site_reports: surveyor.clone().recipient(),
         };
-        start_deliveries(core, &raft_node, &leadership);
-        start_sealer(core, &raft_node, &data_servers, &leadership);
+        start_delivery_and_sealer(core, &raft_node, &data_servers);
         let neighbours = GatewayNeighbours {
-            followers,
-            key_uses: KeyUses::start(core.reader.clone(), raft_node.clone().recipient()),
+            clock: core.clock.clone(),
+            key_uses: KeyUses::start(
+                core.reader.clone(),
+                core.clock.clone(),
+                raft_node.clone().recipient(),
+            ),
             leadership,
             members: core.members.subscribe(),
             membership,
@@ -113,7 +109,7 @@ impl Actors {
             registry: RegistryClient::new(&data_servers),
             scheduler: SchedulerClient::new(&scheduler),
             auditor: AuditorClient::new(&auditor),
-            surveyor: surveyor.recipient(),
+            surveyor: SurveyorClient::new(&surveyor),
             monitor: std::sync::Arc::new(monitor.clone()),
         };
         let settings = gateway_settings(core);
@@ -137,7 +133,7 @@ impl Actors {
 }
 
 /// Starts the Raft node and the DataServer registry. The registry publishes which DataServers take new blocks, and the
-/// Raft node plans allocations with that.
+/// Raft node plans allocations with that. The Raft node in turn publishes how many it has refused for lack of space.
 fn start_raft_node(
     core: &Core,
 ) -> (
@@ -146,7 +142,15 @@ fn start_raft_node(
     watch::Receiver<LeadershipChanged>,
 ) {
     let config = &core.settings.config;
-    let (data_servers, contacts) = (data_servers_settings(config), watch::Sender::default());
+    let data_servers = data_servers_settings(config);
+    let contacts = watch::Sender::default();
+    let planner = AllocationPlanner::new(
+        data_servers.clone(),
+        core.reader.clone(),
+        core.clock.clone(),
+        contacts.subscribe(),
+    );
+    let refusals = planner.watch_refusals();
     let raft_node = RaftNodeActor::new(
         RaftNodeSettings {
             name: core.settings.name.clone(),
@@ -156,67 +160,68 @@ fn start_raft_node(
         },
         Openraft::new(core.raft.clone(), core.confirmations.clone()),
         core.peers.clone().port(),
-        AllocationPlanner::new(data_servers.clone(), core.reader.clone(), contacts.subscribe()),
+        planner,
         core.applied.clone(),
         core.format.clone(),
         core.space.borrow().clone(),
     )
-    .with_costs(core.costs.clone());
+    .with_costs(core.costs.clone())
+    .with_clock(core.clock.clone());
     let leadership = raft_node.watch_leadership();
     let raft_node = raft_node.start();
     let propose = raft_node.clone().recipient();
-    let data_servers = DataServersActor::new(data_servers, core.reader.clone(), contacts, propose).start();
+    let data_servers = DataServersActor::new(
+        data_servers,
+        core.reader.clone(),
+        core.clock.clone(),
+        contacts,
+        refusals,
+        propose,
+    )
+    .start();
     (raft_node, data_servers, leadership)
 }
 
-/// Starts the task that records the checksums of the blocks that have none.
-fn start_sealer(
+/// Starts the delivery and the sealer, and subscribes them to the leadership. Both actors reach the DataServers through
+/// a client of this node. If that client cannot be created, the node serves without them.
+fn start_delivery_and_sealer(
     core: &Core,
     raft_node: &Addr<RaftNodeActor>,
     data_servers: &Addr<DataServersActor>,
-    leadership: &watch::Receiver<LeadershipChanged>,
 ) {
+    let state = core.reader.clone();
+    let tickets = core.tickets.clone();
+    let raft_node = raft_node.clone();
     let neighbours = SealerNeighbours {
         propose: raft_node.clone().recipient(),
         reports: data_servers.clone().recipient(),
         unchecked: data_servers.clone().recipient(),
         checked: data_servers.clone().recipient(),
     };
-    let sealed = seal(
-        core.reader.clone(),
-        core.tickets.clone(),
-        core.channels.tls().clone(),
-        core.settings.peer.grpc_addr.clone(),
-        neighbours,
-        leadership.clone(),
-    );
-    actix::spawn(async {
-        if let Err(error) = sealed.await {
-            log::error!("the blocks of old clients get no checksums: {error}");
-        }
+    let client = connect(core.settings.peer.grpc_addr.clone(), core.channels.tls().clone());
+    actix::spawn(async move {
+        let client = match client.await {
+            Ok(client) => client,
+            Err(error) => {
+                log::error!("small files do not reach the DataServers, and blocks get no checksums: {error}");
+                return;
+            }
+        };
+        let propose = raft_node.clone().recipient();
+        let delivery = DeliveryActor::new(state.clone(), tickets.clone(), client.clone(), propose).start();
+        raft_node.do_send(Subscribe(delivery.recipient()));
+        let sealer = SealerActor::new(state, tickets, client, neighbours).start();
+        raft_node.do_send(Subscribe(sealer.recipient()));
     });
 }
 
-/// Starts the task that moves the content of small files from the MetaServers to the DataServers.
-fn start_deliveries(
-    core: &Core,
-    raft_node: &Addr<RaftNodeActor>,
-    leadership: &watch::Receiver<LeadershipChanged>,
-) {
-    let server = core.settings.peer.grpc_addr.clone();
-    let delivered = deliver(
-        core.reader.clone(),
-        core.tickets.clone(),
-        core.channels.tls().clone(),
-        server,
-        raft_node.clone().recipient(),
-        leadership.clone(),
-    );
-    actix::spawn(async {
-        if let Err(error) = delivered.await {
-            log::error!("DataServers do not get the contents that the MetaServers have: {error}");
-        }
-    });
+/// Creates a client of the MetaServer at `server`, which is a `host:port`.
+async fn connect(server: String, tls: Tls) -> Result<Client, minfs_client::Error> {
+    let options = Options {
+        tls,
+        ..Options::default()
+    };
+    Client::connect(Source::servers(&server)?, options).await
 }
 
 /// Starts the schedule of backups, if there is one.
@@ -281,7 +286,14 @@ fn start_scheduler(
         repair: data_servers.clone().recipient(),
         remove: data_servers.clone().recipient(),
     };
-    SchedulerActor::new(settings, core.reader.clone(), core.space.subscribe(), neighbours).start()
+    SchedulerActor::new(
+        settings,
+        core.reader.clone(),
+        core.clock.clone(),
+        core.space.subscribe(),
+        neighbours,
+    )
+    .start()
 }
 
 fn start_surveyor(
@@ -289,7 +301,6 @@ fn start_surveyor(
     raft_node: &Addr<RaftNodeActor>,
     data_servers: &Addr<DataServersActor>,
     backups: watch::Receiver<Option<BackupStatus>>,
-    followers: Followers,
 ) -> Addr<SurveyorActor> {
     let peers = core.peers.clone();
     let neighbours = SurveyorNeighbours {
@@ -311,9 +322,6 @@ fn start_surveyor(
             })
         }),
         backup: Box::new(move || {
-            if followers.have_recent_copy() {
-                return Backup::Elsewhere;
-            }
             backups
                 .borrow()
                 .as_ref()
@@ -402,7 +410,7 @@ fn gateway_settings(core: &Core) -> GatewaySettings {
         backup_key_file: config.backup.key_file.clone(),
         max_file_size: config.cluster.max_file_size,
         block_size: config.scheduler.block_size,
-        member_since_ms: core.identity.written_ms().unwrap_or_else(unix_ms),
+        member_since_ms: core.identity.written_ms().unwrap_or_else(|| core.clock.unix_ms()),
         history_keep: config.history.keep,
         port_beside: core.is_standalone.then_some(addresses::data_port_beside),
         security: core.security.clone(),

@@ -22,9 +22,12 @@ use crate::actors::raft_node::MembersWatch;
 use crate::actors::raft_node::peers::GrpcPeers;
 use crate::actors::store::state_port;
 use crate::actors::store::{AppliedIndex, ClusterFormat, StoreActor};
+use crate::actors::timekeeper::{BeginAfter, TimekeeperActor};
 use crate::config::NodeSettings;
 use crate::connections::{ConnectionMetrics, Threads};
+use crate::domain::tables::ReadTables;
 use crate::raft::channels::Channels;
+use crate::raft::clock::{Clock, ClockReporter};
 use crate::raft::config::{RaftSettings, openraft_config};
 use crate::raft::identity::{Identity, refuse_first_server};
 use crate::raft::lease::GrantedLease;
@@ -57,6 +60,10 @@ pub(super) struct Core {
     pub lease: GrantedLease,
     pub patience: Patience,
     pub confirmations: Confirmations,
+    /// The cluster's time, as published by the timekeeper.
+    pub clock: Clock,
+    /// Passes the clocks of the other MetaServers to the timekeeper.
+    pub peer_clocks: ClockReporter,
     /// The Raft log.
     pub log: LogStore,
     /// The counts of the connections to all ports.
@@ -111,13 +118,25 @@ impl Core {
         let format = store.watch_format();
         let store = store.start();
 
+        let timekeeper = TimekeeperActor::default();
+        let clock = timekeeper.clock();
+        let timekeeper = timekeeper.start();
+        let peer_clocks = ClockReporter::new(clock.clone(), timekeeper.clone().recipient());
+
         let configured = config.raft.peers.iter();
         let channels =
             Channels::with_configured(configured.map(|peer| (peer.id.clone(), peer.raft_addr.clone())))
                 .secured(tls);
-        let network = Network::new(identity.clone(), channels.clone()).with_rules_of(reader.clone());
+        let network = Network::new(identity.clone(), channels.clone())
+            .with_rules_of(reader.clone())
+            .with_clocks(peer_clocks.clone());
         let confirmations = network.confirmations();
         let (raft, lease, log) = start_raft(&settings, &identity, network, &store).await?;
+        // Starting Raft may have applied entries, so the state shows its last change only from here on.
+        if let Ok(counters) = reader.read(|view| view.counters()) {
+            let unix_ms = counters.corrections.time_of(counters.last_stamp);
+            timekeeper.do_send(BeginAfter { unix_ms });
+        }
 
         // Monitor each directory separately, because an operator may have put them on different file systems.
         let dirs = vec![
@@ -137,6 +156,8 @@ impl Core {
             raft,
             lease,
             confirmations,
+            clock,
+            peer_clocks,
             patience: log.patience(),
             log,
             connections: ConnectionMetrics::default(),

@@ -14,10 +14,10 @@ use minfs_daemon::durable;
 use minfs_security::Secrets;
 
 use crate::actors::gateway::owner_of;
-use crate::actors::unix_ms;
 use crate::domain::history::thinning::drop_lost_versions;
 use crate::domain::state::{DataServer, ServerMode, ServerStatus, Stamp};
 use crate::domain::tables::{ReadTables, Tables};
+use crate::raft::clock::own_ms;
 use crate::storage::tables::{StateTxn, with_replication};
 use crate::storage::{Storage, StorageError};
 
@@ -98,7 +98,7 @@ pub(super) fn drop_versions_without(storage: &mut Storage, lacking: &[u64]) -> R
             .is_some_and(|block| *block < blocks.end)
     };
     edit(storage, |txn| {
-        drop_lost_versions(txn, unix_ms(), &is_lost).map(drop)
+        drop_lost_versions(txn, own_ms(), &is_lost).map(drop)
     })
 }
 

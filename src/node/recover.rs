@@ -42,11 +42,11 @@ use openraft::storage::{LogState, RaftLogReader, RaftLogStorage};
 use crate::actors::raft_node::peers::find_at;
 use crate::actors::store::state_port;
 use crate::actors::store::{CloseStore, StoreActor};
-use crate::actors::unix_ms;
 use crate::config::Database;
 use crate::domain::state::Counters;
 use crate::domain::tables::ReadTables;
 use crate::encoding::decode_batch;
+use crate::raft::clock::own_ms;
 use crate::raft::epoch::begin_epoch;
 use crate::raft::identity::{ClusterId, Identity};
 use crate::raft::log_dir;
@@ -210,7 +210,7 @@ impl Remains {
             self.applied,
             &self.counters,
             members,
-            unix_ms(),
+            own_ms(),
         )
         .await?;
         self.store.send(CloseStore).await.map_err(io::Error::other)??;

@@ -47,11 +47,11 @@ use minfs_security::{Role, Tls};
 
 use super::new_site;
 use crate::actors::raft_node::peers::{PeerError, find_at};
-use crate::actors::unix_ms;
 use crate::config::{NodeSettings, Peer};
 use crate::domain::state::Counters;
 use crate::domain::tables::ReadTables;
 use crate::encoding::OtherFormat;
+use crate::raft::clock::own_ms;
 use crate::raft::convert::FromProto;
 use crate::raft::epoch::begin_epoch;
 use crate::raft::identity::{
@@ -361,7 +361,7 @@ impl FirstNode {
         let mut log = LogStore::open(&log_dir(work), LogLimits::default())?;
         identity.claim(cluster)?;
         let members = self.members(identity.incarnation());
-        begin_epoch(&identity, &mut log, applied, &counters, members, unix_ms()).await
+        begin_epoch(&identity, &mut log, applied, &counters, members, own_ms()).await
     }
 
     /// Creates the state with `fill`, and takes a Raft snapshot of it. Returns the id of the last applied log entry,

@@ -2,7 +2,9 @@
 //! `minfs::node` assembles these parts when a MetaServer starts.
 //!
 //! This crate does not depend on the actors. It reaches the state through the messages in [`ports`], which the store
-//! actor handles. The formats on the wire and on disk are MinFS's own (`raft.proto`), so a new release of openraft
+//! actor handles, and the timekeeper through the message in [`clock`].
+//!
+//! The formats on the wire and on disk are MinFS's own (`raft.proto`), so a new release of openraft
 //! changes neither.
 //!
 //! Read the modules in this order:

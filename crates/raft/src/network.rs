@@ -33,6 +33,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::channels::{Channels, ConnectionClass, MAX_MESSAGE_BYTES};
+use super::clock::ClockReporter;
 use super::convert::{DecodeError, FromProto, Span, ToProto, append_result};
 use super::identity::Identity;
 use super::patience::Patience;
@@ -74,6 +75,7 @@ pub struct Network {
     last_warnings: LastWarnings,
     confirmations: Confirmations,
     patience: Patience,
+    clocks: ClockReporter,
     response_timeout: Duration,
     /// The state, which is read to tell peers whether the cluster requires encryption at rest.
     state: Option<StateReader>,
@@ -91,6 +93,7 @@ impl Network {
             last_warnings: LastWarnings::default(),
             confirmations: Confirmations::default(),
             patience: Patience::default(),
+            clocks: ClockReporter::default(),
             response_timeout: RESPONSE_TIMEOUT,
             state: None,
         }
@@ -100,6 +103,11 @@ impl Network {
     /// progress.
     pub fn with_patience(self, patience: Patience) -> Self {
         Network { patience, ..self }
+    }
+
+    /// Makes the network report the clock in each peer's responses to `clocks`.
+    pub fn with_clocks(self, clocks: ClockReporter) -> Self {
+        Network { clocks, ..self }
     }
 
     /// Makes every call report whether `state` requires encryption at rest. A follower whose own state lags behind
@@ -195,7 +203,9 @@ impl PeerClient {
     ) -> RpcResult<T> {
         match tokio::time::timeout(limit, call).await {
             Ok(Ok(response)) => {
-                clock::record_from(self.target, response.metadata());
+                // A vote can make this node the leader, which must know the cluster's time before its first command.
+                let clock_ms = clock::sent_in(response.metadata());
+                self.network.clocks.report_and_wait(self.target, clock_ms).await;
                 Ok(response.into_inner())
             }
             Ok(Err(status)) => Err(self.refused(&status)),
@@ -399,7 +409,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             Ok(Err(status)) => return Err(self.refused(&status)),
             Err(_) => return Err(self.timeout(RPCTypes::AppendEntries, limit)),
         };
-        clock::record(self.target, response.clock_ms);
+        self.network.clocks.report(self.target, response.clock_ms);
         let result = append_result(response, span).map_err(|e| self.malformed(&e))?;
         self.network.confirmations.record(self.target, heartbeat, &result);
         Ok(result)

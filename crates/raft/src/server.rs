@@ -29,6 +29,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::channels::MAX_MESSAGE_BYTES;
+use super::clock::ClockReporter;
 use super::convert::{AppendOutcome, DecodeError, FromProto, ToProto, TransferOutcome, snapshot_from_meta};
 use super::identity::Identity;
 use super::log_store::LogStore;
@@ -77,6 +78,7 @@ pub struct RaftServer {
     space: SpaceCheck,
     votes_from: Instant,
     patience: Patience,
+    clocks: ClockReporter,
     /// Set if this node lacks encryption at rest: the reason, and the channel on which to report it if a leader
     /// requires encryption.
     breaks_rule: Option<(String, mpsc::Sender<String>)>,
@@ -103,6 +105,7 @@ impl RaftServer {
             space,
             votes_from: Instant::now(),
             patience: Patience::default(),
+            clocks: ClockReporter::default(),
             breaks_rule: None,
         })
     }
@@ -115,6 +118,11 @@ impl RaftServer {
             patience,
             ..self
         }
+    }
+
+    /// Makes the server report the clock in each peer's calls to `clocks`.
+    pub fn with_clocks(self, clocks: ClockReporter) -> Self {
+        RaftServer { clocks, ..self }
     }
 
     /// Marks this node as lacking encryption at rest, if `why` is given. The node then refuses entries and snapshots
@@ -146,7 +154,7 @@ impl RaftServer {
     /// Checks that a call is for this node, and returns its message.
     fn checked<T>(&self, request: Request<T>) -> Result<T, Status> {
         let caller = call_metadata::check(&self.identity, request.metadata().as_ref())?;
-        clock::record_from(caller, request.metadata());
+        self.clocks.report(caller, clock::sent_in(request.metadata()));
         Ok(request.into_inner())
     }
 
@@ -511,7 +519,7 @@ fn requests(
                     AppendEntriesRequest::from_proto(message)
                         .map_err(malformed)
                         .and_then(|request| server.check_append(request))
-                        .inspect(|request| clock::record(request.vote.leader_id.node_id, clock_ms))
+                        .inspect(|request| server.clocks.report(request.vote.leader_id.node_id, clock_ms))
                         .and_then(|request| server.space.check_entries(&request).map(|()| request))
                 }
                 Err(status) => Err(status),

@@ -3,7 +3,7 @@
 //! The registry publishes [`Contacts`]: when the leader last heard from each DataServer, how much space the DataServer
 //! has, and whether it has left. The Raft node plans allocations with an [`AllocationPlanner`], which watches the
 //! contacts and reads the records of the DataServers from the replicated state. So planning needs no message between
-//! actors.
+//! actors. In the other direction, the planner publishes its [`SpaceRefusals`], which the registry adds to its reports.
 //!
 //! A new leader can plan at once. It ignores contacts from other terms, and relies on the record of a DataServer until
 //! the first heartbeat arrives.
@@ -24,13 +24,13 @@
 //! too few replicas. This is safe because the client of a staged write notices a failure.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use minfs_proto::blocks::QUORUM;
 use minfs_proto::ids::ServerId;
 use minfs_proto::refusals;
 use minfs_proto::v1::Wishes;
+use minfs_raft::clock::Clock;
 use minfs_state::domain::blocks::failure_domains::{DISK_ZONE, FailureDomains, places, spread};
 use minfs_state::domain::blocks::placement;
 use minfs_state::domain::command::{AllocationPlan, Refusal};
@@ -55,9 +55,20 @@ pub struct Contacts {
     /// DataServers whose key in etcd is gone, and that have sent no heartbeat since. Kept while other nodes lead, too:
     /// a new leader has received no heartbeats yet.
     pub(super) withdrawn: BTreeSet<ServerId>,
-    /// The number of allocations in this term that failed only because DataServers were full. The planner increments
-    /// it.
-    pub(super) refused_for_space: AtomicU64,
+}
+
+/// The allocations that failed only because DataServers were full, in the last term that had such a failure.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SpaceRefusals {
+    term: u64,
+    count: u64,
+}
+
+impl SpaceRefusals {
+    /// Returns how many allocations this node has refused as the leader of `term`.
+    pub(super) fn in_term(self, term: u64) -> u64 {
+        if self.term == term { self.count } else { 0 }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -101,7 +112,6 @@ impl Contacts {
     /// Resets the contacts because this node became the leader of `term` at the time `since`.
     pub(super) fn begin(&mut self, term: u64, since: Instant) {
         self.leadership = Some(Leadership { term, since });
-        self.refused_for_space = AtomicU64::new(0);
         self.heard.clear();
     }
 
@@ -220,7 +230,9 @@ impl Targets {
 pub struct AllocationPlanner {
     settings: DataServersSettings,
     state: StateReader,
+    clock: Clock,
     contacts: watch::Receiver<Contacts>,
+    refusals: watch::Sender<SpaceRefusals>,
     /// The position in the list of DataServers at which the last allocation started.
     last_start: u64,
     /// When the planner last checked whether full DataServers force replicas into fewer failure domains.
@@ -235,16 +247,24 @@ impl AllocationPlanner {
     pub fn new(
         settings: DataServersSettings,
         state: StateReader,
+        clock: Clock,
         contacts: watch::Receiver<Contacts>,
     ) -> Self {
         AllocationPlanner {
             settings,
             state,
+            clock,
             contacts,
+            refusals: watch::Sender::default(),
             last_start: u64::MAX,
             holding: None,
             crowding_checked: None,
         }
+    }
+
+    /// Returns a watch channel with the allocations that this planner has refused for lack of space.
+    pub fn watch_refusals(&self) -> watch::Receiver<SpaceRefusals> {
+        self.refusals.subscribe()
     }
 
     /// Checks that the MetaServers may store the content of a small file inline. They accept it only if they can expect
@@ -272,7 +292,7 @@ impl AllocationPlanner {
     /// Plans an allocation that may include DataServers which are unavailable at present, for content that is delivered
     /// later.
     fn plan_for_later(&self, size: u64) -> Option<AllocationPlan> {
-        let servers = records(&self.state).ok()?;
+        let servers = records(&self.state, &self.clock).ok()?;
         let places = places(servers.iter().map(|known| (&*known.zone, &*known.addr)));
         let known = servers
             .iter()
@@ -308,7 +328,7 @@ impl AllocationPlanner {
         term: u64,
         now: Instant,
     ) -> Result<AllocationPlan, Refusal> {
-        let servers = records(&self.state).map_err(|error| {
+        let servers = records(&self.state, &self.clock).map_err(|error| {
             log::error!("cannot read the DataServers: {error}");
             Refusal::from(refusals::data_servers_unknown(error))
         })?;
@@ -356,7 +376,7 @@ impl AllocationPlanner {
             .filter(|left| left.len() >= needed);
         let eligible = unfailed.as_ref().unwrap_or(&targets.servers);
         let plan = placement::plan(eligible, size, block_size, replicas, self.last_start)
-            .ok_or_else(|| self.too_few(targets.servers.len(), targets.full.len()))?;
+            .ok_or_else(|| self.too_few(term, targets.servers.len(), targets.full.len()))?;
         let counters = wishes
             .takes_shards
             .then(|| self.state.read(|view| view.counters()).ok());
@@ -408,7 +428,8 @@ impl AllocationPlanner {
     /// MetaServers.
     pub fn has_ample_space(&self) -> bool {
         const AMPLE: u64 = 2 << 30;
-        let (contacts, servers) = (self.contacts.borrow(), records(&self.state).unwrap_or_default());
+        let servers = records(&self.state, &self.clock).unwrap_or_default();
+        let contacts = self.contacts.borrow();
         let is_ample = |contact: &&Contact| {
             contact.heartbeats > 0 && !contact.without_disk && !contact.space.is_full(AMPLE)
         };
@@ -430,13 +451,11 @@ impl AllocationPlanner {
 
     /// Builds the refusal for the case that only `have` DataServers accept blocks, while `full` others lack space. The
     /// refusal does not pass through the Raft log, so it can name the snapshots that occupy space.
-    fn too_few(&mut self, have: usize, full: usize) -> Refusal {
+    fn too_few(&mut self, term: u64, have: usize, full: usize) -> Refusal {
         let replicas = self.settings.replicas;
         if have + full >= replicas.at_least as usize {
-            self.contacts
-                .borrow()
-                .refused_for_space
-                .fetch_add(1, Ordering::Relaxed);
+            let count = self.refusals.borrow().in_term(term) + 1;
+            self.refusals.send_replace(SpaceRefusals { term, count });
         }
         match (full > 0).then(|| self.held_by()).flatten() {
             Some(held) => refusals::space_is_held(replicas.at_least, have, have + full, full, held).into(),

@@ -20,7 +20,6 @@ use super::decisions::Abilities;
 use super::leader_view::{Heartbeat, Report};
 use super::messages::{DataServerCommand, HeartbeatError, HeartbeatReceived};
 use super::{DataServersActor, admission, registration};
-use crate::unix_ms;
 
 /// The longest list of blocks, in bytes, that is decoded on the actor's thread. Longer lists go to another thread,
 /// because Raft shares the actor's thread.
@@ -183,7 +182,7 @@ impl Handler<HeartbeatReceived> for DataServersActor {
         if received.blank {
             return Box::pin(fut::ready(self.check_blank(&received).map(|()| Vec::new())));
         }
-        let at = (Instant::now(), unix_ms());
+        let at = (Instant::now(), self.clock.unix_ms());
         let mut last = BlockReport::default();
         if received.changes.is_none()
             && let Ok(Some(known)) = self.numbers.find(&received.id, &self.state)

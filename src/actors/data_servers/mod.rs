@@ -54,13 +54,14 @@ use std::time::{Duration, Instant};
 
 use actix::{Actor, Context, Handler, Recipient};
 use minfs_proto::ids::ServerId;
+use minfs_raft::clock::Clock;
 use minfs_state::domain::blocks::placement::Replicas;
 use minfs_state::domain::state::{DataServer, ServerMode};
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::storage::{StateReader, StorageError};
 use tokio::sync::watch;
 
-use self::allocation::Contacts;
+use self::allocation::{Contacts, SpaceRefusals};
 use self::decisions::Abilities;
 use self::health::HealthTimeouts;
 use self::leader_view::LeaderView;
@@ -69,7 +70,6 @@ use self::orders::Orders;
 use self::registration::Registration;
 use super::proposer::Proposer;
 use super::raft_node::messages::{LeadershipChanged, Propose};
-use super::unix_ms;
 
 /// The capacity of the actor's mailbox, in messages. The gateway also limits the number of heartbeats in flight.
 const MAILBOX: usize = 1024;
@@ -108,6 +108,7 @@ impl DataServersSettings {
 pub struct DataServersActor {
     settings: DataServersSettings,
     state: StateReader,
+    clock: Clock,
     proposer: Proposer,
     leadership: LeadershipChanged,
     /// The heartbeats, block reports, and copy and delete orders of the current Raft term. This is `Some` exactly while
@@ -132,20 +133,25 @@ pub struct DataServersActor {
     numbers: ServerNumbers,
     /// Publishes the last contact with each DataServer. The Raft node uses the contacts to place new blocks.
     contacts: watch::Sender<Contacts>,
+    /// The allocations that the Raft node has refused for lack of space. The reports pass their number on.
+    refusals: watch::Receiver<SpaceRefusals>,
 }
 
 impl DataServersActor {
     /// Creates the actor, which does not know a leader yet. The actor publishes in `contacts` which DataServers accept
-    /// new blocks.
+    /// new blocks, and reads the `refusals` of the planner that uses these contacts.
     pub fn new(
         settings: DataServersSettings,
         state: StateReader,
+        clock: Clock,
         contacts: watch::Sender<Contacts>,
+        refusals: watch::Receiver<SpaceRefusals>,
         raft_node: Recipient<Propose>,
     ) -> Self {
         DataServersActor {
             settings,
             state,
+            clock,
             proposer: Proposer::new(raft_node),
             leadership: LeadershipChanged::UNKNOWN,
             view: None,
@@ -158,12 +164,14 @@ impl DataServersActor {
             early: BTreeMap::new(),
             numbers: ServerNumbers::default(),
             contacts,
+            refusals,
         }
     }
 
     /// Returns the records of all DataServers, sorted by `ServerId`.
     fn servers(&self) -> Result<Vec<DataServer>, StorageError> {
-        records(&self.state).inspect_err(|error| log::error!("cannot read the DataServers: {error}"))
+        records(&self.state, &self.clock)
+            .inspect_err(|error| log::error!("cannot read the DataServers: {error}"))
     }
 
     /// Reacts to a change in the record of a DataServer. Pending removals of surplus replicas are cancelled, because
@@ -178,9 +186,9 @@ impl DataServersActor {
 
 /// Reads the records of all DataServers, sorted by number, and sets each mode to the one that is in effect. An expired
 /// maintenance is ignored. An unencrypted DataServer counts as draining if the cluster requires encryption.
-fn records(state: &StateReader) -> Result<Vec<DataServer>, StorageError> {
+fn records(state: &StateReader, clock: &Clock) -> Result<Vec<DataServer>, StorageError> {
     let (mut servers, counters) = state.read(|view| Ok((view.servers()?, view.counters()?)))?;
-    let now = unix_ms();
+    let now = clock.unix_ms();
     for known in &mut servers {
         known.mode = match known.mode {
             ServerMode::Forgotten => ServerMode::Forgotten,

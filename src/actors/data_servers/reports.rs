@@ -1,7 +1,6 @@
 //! Provides the latest reports of the DataServers to the scheduler and to operators.
 
 use std::ops::Range;
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use actix::{Context, Handler, MessageResult};
@@ -138,7 +137,7 @@ impl DataServersActor {
             awaits_format: !self.early.is_empty(),
             generation: self.generation,
             written_replicas: Some(self.settings.replicas.wanted as usize),
-            refused_for_space: self.contacts.borrow().refused_for_space.load(Ordering::Relaxed),
+            refused_for_space: self.refusals.borrow().in_term(view.term()),
             servers,
             conflicts: view.conflicts.current(now, self.settings.heartbeat_timeout),
         })

@@ -1,23 +1,23 @@
 //! *Delivery* copies the content of small files from the MetaServers to DataServers. Such content is first stored
 //! inline in the state; see [`minfs_state::domain::content::inline`].
 //!
-//! Every node runs `deliver` as a background task, but only the leader does any work. It delivers many blocks at a
+//! Every node runs a [`DeliveryActor`], but only the leader does any work. It delivers many blocks at a
 //! time, so that they share calls, flushes and one Raft log entry.
 //!
-//! Invariant: a delivery is recorded only after enough DataServers have flushed the block. If the leader dies before
-//! that, the next leader delivers the block again, which is harmless.
+//! Invariant: a delivery is recorded only after enough DataServers have flushed the block. If the leader's term ends
+//! before that, the next leader delivers the block again, which is harmless.
 
+use std::rc::Rc;
 use std::time::Duration;
 
-use actix::Recipient;
+use actix::{Actor, Context, Handler, Recipient};
 use bytes::Bytes;
 use futures::future::join_all;
+use minfs_client::Client;
 use minfs_client::files::{Files, TransferOptions};
-use minfs_client::{Client, Options, Source};
 use minfs_daemon::logging::LogThrottle;
 use minfs_proto::ids::BlockId;
 use minfs_proto::v1::Block;
-use minfs_security::Tls;
 use minfs_security::tickets::{Operation, TicketOffice};
 use minfs_state::domain::blocks::checksums::ChecksumReader;
 use minfs_state::domain::blocks::replicas::replicas_of;
@@ -28,9 +28,9 @@ use minfs_state::domain::tables::ReadTables;
 use minfs_state::storage::tables::StateView;
 use minfs_state::storage::{StateReader, StorageError};
 use rand::seq::IndexedRandom;
-use tokio::sync::watch;
 
 use crate::gateway::Locator;
+use crate::leader_work::LeaderWork;
 use crate::proposer::Proposer;
 use crate::raft_node::messages::{LeadershipChanged, Propose};
 
@@ -56,7 +56,7 @@ const MAX_RECORDS: usize = 1024;
 /// waits for it.
 const STALL: Duration = Duration::from_secs(3);
 
-/// The handles and settings of the delivery task.
+/// The handles and settings that a delivery needs.
 struct Deliveries {
     state: StateReader,
     tickets: TicketOffice,
@@ -97,56 +97,67 @@ struct Batch {
     more: bool,
 }
 
-/// Delivers inline content to DataServers whenever this node is the leader. Returns when the node stops. `server` is
-/// the `host:port` at which this node serves clients.
-///
-/// # Errors
-/// Fails if `server` is not a valid address.
-pub async fn deliver(
-    state: StateReader,
-    tickets: TicketOffice,
-    tls: Tls,
-    server: String,
-    propose: Recipient<Propose>,
-    leadership: watch::Receiver<LeadershipChanged>,
-) -> Result<(), minfs_client::Error> {
-    let options = Options {
-        tls,
-        ..Options::default()
-    };
-    let client = Client::connect(Source::servers(&server)?, options).await?;
-    let options = TransferOptions {
-        jobs: MAX_RECORDS,
-        stall: STALL,
-        pause: INTERVAL,
-        ..TransferOptions::default()
-    };
-    let deliveries = Deliveries {
-        state,
-        tickets,
-        files: Files::new(client, options),
-        proposer: Proposer::new(propose),
-        kept_bytes: KEPT_BYTES,
-        failures: LogThrottle::default(),
-    };
-    deliveries.run(leadership).await;
-    Ok(())
+/// The actor that delivers inline content to DataServers while this node leads. It must be subscribed to
+/// [`LeadershipChanged`].
+pub struct DeliveryActor {
+    deliveries: Rc<Deliveries>,
+    work: LeaderWork,
+}
+
+impl DeliveryActor {
+    /// Creates the actor, which does not know a leader yet. It reaches the DataServers with the settings of `client`.
+    pub fn new(
+        state: StateReader,
+        tickets: TicketOffice,
+        client: Client,
+        raft_node: Recipient<Propose>,
+    ) -> Self {
+        let options = TransferOptions {
+            jobs: MAX_RECORDS,
+            stall: STALL,
+            pause: INTERVAL,
+            ..TransferOptions::default()
+        };
+        let deliveries = Deliveries {
+            state,
+            tickets,
+            files: Files::new(client, options),
+            proposer: Proposer::new(raft_node),
+            kept_bytes: KEPT_BYTES,
+            failures: LogThrottle::default(),
+        };
+        DeliveryActor {
+            deliveries: Rc::new(deliveries),
+            work: LeaderWork::new(),
+        }
+    }
+}
+
+impl Actor for DeliveryActor {
+    type Context = Context<Self>;
+}
+
+impl Handler<LeadershipChanged> for DeliveryActor {
+    type Result = ();
+
+    fn handle(&mut self, change: LeadershipChanged, ctx: &mut Context<Self>) {
+        self.work.follow(change, ctx, self.deliveries.clone().run());
+    }
 }
 
 impl Deliveries {
-    async fn run(self, mut leadership: watch::Receiver<LeadershipChanged>) {
-        while leadership.wait_for(LeadershipChanged::is_leader).await.is_ok() {
-            let mut position = DeliveryPosition::default();
-            while leadership.borrow().is_leader() {
-                let pause = match self.next(&mut position).await {
-                    Ok(pause) => pause,
-                    Err(error) => {
-                        log::error!("contents cannot be read to give them to DataServers: {error}");
-                        PAUSE
-                    }
-                };
-                tokio::time::sleep(pause).await;
-            }
+    /// Delivers batch after batch, beginning at the first block. It ends only when it is cancelled.
+    async fn run(self: Rc<Self>) {
+        let mut position = DeliveryPosition::default();
+        loop {
+            let pause = match self.next(&mut position).await {
+                Ok(pause) => pause,
+                Err(error) => {
+                    log::error!("contents cannot be read to give them to DataServers: {error}");
+                    PAUSE
+                }
+            };
+            tokio::time::sleep(pause).await;
         }
     }
 

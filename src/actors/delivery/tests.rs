@@ -3,13 +3,15 @@
 use std::ops::Range;
 
 use minfs_client::testing::{DataFault, DataServer};
+use minfs_client::{Options, Source};
 use minfs_state::domain::command::{ClientOp, Op};
 use minfs_state::domain::state::ALL_OWN;
 use minfs_state::storage::testing::plan_of;
 use tonic::Code;
 
 use super::*;
-use crate::testing::{Probe, TestState, target};
+use crate::raft_node::messages::Role;
+use crate::testing::{Probe, TestState, role, target};
 
 /// A state with these DataServers, numbered from 1 on.
 struct Rig {
@@ -98,6 +100,35 @@ impl Rig {
     fn held(&self) -> Vec<usize> {
         self.data.iter().map(|server| server.blocks().len()).collect()
     }
+}
+
+#[actix::test]
+async fn the_actor_delivers_only_while_this_node_leads() {
+    let mut rig = Rig::new(3).await;
+    let client = rig.deliveries.files.client().clone();
+    let actor = DeliveryActor::new(
+        rig.state.reader(),
+        TicketOffice::closed(),
+        client,
+        rig.raft.recipient(),
+    )
+    .start();
+    rig.put(0..1);
+    actor.send(role(1, Role::Leader)).await.unwrap();
+    let recorded = UpkeepOp::RecordDelivery {
+        delivered: vec![BlockId(1)],
+        dropped: Vec::new(),
+    };
+    assert_eq!(rig.raft.next().await.op, recorded.into());
+    assert_eq!(rig.held(), [1, 1, 0]);
+
+    actor.send(role(2, Role::Follower)).await.unwrap();
+    rig.put(1..2);
+    // On the paused clock, a delivery would either be recorded, or time out and choose the third DataServer.
+    tokio::time::pause();
+    tokio::time::sleep(100 * STALL).await;
+    assert_eq!(rig.raft.so_far().await.len(), 0);
+    assert_eq!(rig.held(), [1, 1, 0]);
 }
 
 #[actix::test]

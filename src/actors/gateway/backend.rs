@@ -1,12 +1,13 @@
 //! The context that all gRPC services share: access to the other actors, to the leader, and to this node's state.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use minfs_daemon::connections::{Encoded, FairBudget, Share, UNCOUNTED};
 use minfs_daemon::logging::LogThrottle;
 use minfs_daemon::usable_memory::budget;
+use minfs_raft::clock::Clock;
 use minfs_raft::types::Node;
 use minfs_security::{Guesses, Secrets};
 use minfs_state::domain::command::{Op, Outcome, Refusal};
@@ -18,7 +19,6 @@ use tonic::{Request, Response, Status};
 
 use super::about::About;
 use super::call::Call;
-use super::conditions::Conditions;
 
 use super::leadership::Leadership;
 use super::leases::Recaller;
@@ -42,6 +42,7 @@ pub(super) struct Backend {
     pub settings: GatewaySettings,
     pub neighbours: GatewayNeighbours,
     pub leadership: Leadership,
+    pub clock: Clock,
     pub scanner: Scanner,
     pub recaller: Recaller,
     memory: FairBudget,
@@ -54,7 +55,8 @@ pub(super) struct Backend {
     pub guesses: Guesses,
     /// Limits how often the log says that this node's state is older than a DataServer's.
     pub outdated_log: LogThrottle,
-    pub conditions: Conditions,
+    /// The time in the name of the last backup that this node has begun, in Unix milliseconds.
+    pub last_backup_ms: AtomicI64,
 
     /// The logger for slow requests, or `None` if they are not logged.
     slow: Option<Arc<SlowRequests>>,
@@ -72,6 +74,7 @@ impl Backend {
         let slow = settings.slow_request;
         let recaller = Recaller {
             state: state.clone(),
+            clock: neighbours.clock.clone(),
             raft_node: neighbours.raft_node.clone(),
         };
         Arc::new(Backend {
@@ -81,6 +84,7 @@ impl Backend {
                 settings.tls.clone(),
                 neighbours.leadership.clone(),
             ),
+            clock: neighbours.clock.clone(),
             scanner: Scanner::new(state, Some(recaller.clone())),
             recaller,
             memory: FairBudget::new(budget(MEMORY)),
@@ -91,7 +95,7 @@ impl Backend {
             outage: LeaderOutage::default(),
             guesses: Guesses::default(),
             outdated_log: LogThrottle::default(),
-            conditions: Conditions::default(),
+            last_backup_ms: AtomicI64::new(0),
 
             stopping,
         })

@@ -10,6 +10,7 @@ use minfs_daemon::connections::{Connection, Tenant};
 use minfs_daemon::record::{AuditEvent, Author};
 use minfs_proto::ids::InodeId;
 use minfs_proto::metadata;
+use minfs_raft::clock::Clock;
 use minfs_security::old_clients::FromOldClient;
 use minfs_state::domain::command::{Caller, Refusal, RequestId, Subject};
 use minfs_state::domain::state::SessionId;
@@ -299,11 +300,12 @@ impl Call {
         }
     }
 
-    /// Returns a `Reader`, which checks the caller's rights during a read.
-    pub fn reader(&self) -> Reader {
+    /// Returns a `Reader`, which checks the caller's rights during a read. Rights can expire by `clock`.
+    pub fn reader(&self, clock: &Clock) -> Reader {
         Reader {
             subject: self.requester.subject.clone(),
             rule: self.requester.rule,
+            clock: clock.clone(),
         }
     }
 

@@ -38,7 +38,6 @@ use super::by_policy::ByPolicy;
 use super::call::{Call, Deadline, Requester, header};
 use super::rights::{Rule, rule_of};
 use super::status::Failure;
-use crate::unix_ms;
 
 /// A wrapper around a gRPC service that identifies the caller, and checks that the caller may use the RPC, before each
 /// call.
@@ -369,13 +368,13 @@ impl Backend {
             if rule == Rule::Backup {
                 self.scanner
                     .state
-                    .read(|view| check_backup(view, &requester.subject, unix_ms()))??;
+                    .read(|view| check_backup(view, &requester.subject, self.clock.unix_ms()))??;
                 return Ok(requester);
             }
             let access = self
                 .scanner
                 .state
-                .read(|view| Access::of(view, &requester.subject, unix_ms()))?;
+                .read(|view| Access::of(view, &requester.subject, self.clock.unix_ms()))?;
             access?.check_path(Right::Administer, "/")?;
         }
         Ok(requester)
@@ -409,7 +408,9 @@ impl Backend {
             address.inspect(|address| self.guesses.add_at(*address, key));
             return Err(wrong);
         };
-        self.neighbours.key_uses.note(token.user(), &used);
+        self.neighbours
+            .key_uses
+            .note(token.user(), &used, self.clock.unix_ms());
         let limit = |limit: &TokenLimit| {
             Ok(match limit {
                 TokenLimit::Below(path) => Limit::Below(minfs_proto::path::CleanPath::parse(path)?),

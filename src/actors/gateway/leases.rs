@@ -39,6 +39,7 @@ use std::time::{Duration, Instant};
 use minfs_leases::{Need, table};
 use minfs_proto::ids::InodeId;
 use minfs_proto::limits::MAX_OPERATIONS;
+use minfs_raft::clock::Clock;
 use minfs_state::domain::command::{Op, Outcome, UpkeepOp};
 use minfs_state::domain::mounts::claims::Leases;
 use minfs_state::domain::state::{Right, SessionId};
@@ -67,6 +68,7 @@ pub(super) const TRY_AGAIN: Failure =
 #[derive(Clone)]
 pub(super) struct Recaller {
     pub state: StateReader,
+    pub clock: Clock,
     pub raft_node: RaftNodeClient,
 }
 
@@ -87,7 +89,7 @@ impl Recaller {
         let is_done = |view: &StateView<'_>| {
             Ok(!table::may_return(
                 &Leases(view),
-                crate::unix_ms(),
+                self.clock.unix_ms(),
                 InodeId::ROOT.0,
             )?)
         };
@@ -141,7 +143,7 @@ impl Recaller {
     fn may_administer(&self, call: &Call) -> Result<bool, StorageError> {
         let may = |look: ReadAccess| look.access.check_path(Right::Administer, "/").is_ok();
         self.state
-            .read(|view| Ok(call.reader().look(view).is_ok_and(may)))
+            .read(|view| Ok(call.reader(&self.clock).look(view).is_ok_and(may)))
     }
 
     /// Recalls leases, and waits until they are gone.

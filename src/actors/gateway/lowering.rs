@@ -40,7 +40,7 @@ pub(super) async fn prepare_files(backend: &Backend, call: &Call, ops: &[ClientO
         return Ok(());
     }
     backend.neighbours.raft_node.await_read(call).await?;
-    let reader = call.reader();
+    let reader = call.reader(&backend.clock);
     let find = move |view: &StateView<'_>| {
         let (look, mut runs) = (reader.look(view)?, Vec::new());
         for (target, replicas) in files {
@@ -67,6 +67,7 @@ pub(super) async fn prepare(
 ) -> Result<(), Failure> {
     let reports = backend.neighbours.registry.reports(call).await?;
     let replica_map = ReplicaMap::from(&reports);
+    let clock = backend.clock.clone();
     let scan = move |view: &StateView<'_>| {
         let (mut lowered, mut placed) = (BTreeSet::new(), Vec::new());
         for (Piece { first, count }, replicas) in find(view)? {
@@ -89,7 +90,7 @@ pub(super) async fn prepare(
                 }));
             }
         }
-        check_unlocked(view, &lowered)?;
+        check_unlocked(view, clock.unix_ms(), &lowered)?;
         Ok((!lowered.is_empty(), placed))
     };
     let (lowers, placed) = backend.scanner.scan_large(call, scan).await?;
@@ -105,10 +106,10 @@ pub(super) async fn prepare(
 
 /// Fails if a version under object lock uses one of the block runs in `lowered`, which are given by their first blocks.
 /// A block run does not record which files use it, so this reads all locked versions.
-fn check_unlocked(view: &StateView<'_>, lowered: &BTreeSet<BlockId>) -> Result<(), ScanError> {
+fn check_unlocked(view: &StateView<'_>, now_ms: i64, lowered: &BTreeSet<BlockId>) -> Result<(), ScanError> {
     let mut shared = None;
     if !lowered.is_empty() {
-        any_locked(view, now(view, crate::unix_ms())?, InodeId::ROOT, |version| {
+        any_locked(view, now(view, now_ms)?, InodeId::ROOT, |version| {
             // `runs_to_set` returns the block runs whose replication factor differs from the given one. With the factor
             // 0, that is every block run of the version.
             let mut firsts = runs_to_set(view, version, 0, true)?

@@ -42,7 +42,6 @@ mod allocations;
 mod backend;
 mod by_policy;
 mod call;
-mod conditions;
 mod contract;
 mod copies;
 mod files;
@@ -72,7 +71,7 @@ pub(crate) use locator::Locator;
 use messages::Stop;
 pub use neighbours::{
     AuditorClient, GatewayNeighbours, MembershipClient, RaftNodeClient, RegistryClient, SchedulerClient,
-    StoreClient,
+    StoreClient, SurveyorClient,
 };
 pub use server::count_calls;
 pub use settings::{GatewaySettings, Security};

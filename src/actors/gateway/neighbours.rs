@@ -2,12 +2,14 @@
 //!
 //! Invariant: no method waits for an actor beyond the deadline of the request.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use actix::{Actor, Addr, Context, Handler, MailboxError, Message, Recipient};
+use minfs_raft::clock::Clock;
 use minfs_raft::types::Node;
 use minfs_state::domain::command::{Op, Outcome, UpkeepOp};
 use minfs_state::domain::state::SessionId;
+use minfs_state::domain::upkeep::tolerance::Tolerance;
 use minfs_state::storage::tables::StateView;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout_at;
@@ -28,7 +30,9 @@ use crate::scheduler::messages::{
     AllowMassDelete, GetUpkeepStatus, LockWanted, SessionRenewed, UpkeepStatus,
 };
 use crate::store::CopyAtSnapshot;
-use crate::surveyor::GetTolerance;
+use crate::surveyor::messages::{
+    ConditionReported, FollowerReported, GetSiteReports, GetTolerance, SiteReports,
+};
 
 /// The gateway's handles to the other actors.
 #[derive(Clone)]
@@ -37,10 +41,10 @@ pub struct GatewayNeighbours {
     pub leadership: watch::Receiver<LeadershipChanged>,
     /// The members that serve clients. Empty until this node belongs to a cluster.
     pub members: watch::Receiver<Vec<Node>>,
+    /// The cluster's time, as published by the timekeeper.
+    pub clock: Clock,
     /// Records when access keys were last used.
     pub key_uses: crate::key_uses::KeyUses,
-    /// Takes the reports of `minfs backup follow`.
-    pub followers: crate::followers::Followers,
     /// Adds and removes members.
     pub membership: MembershipClient,
     /// The Raft node, which proposes commands and grants read permits.
@@ -53,8 +57,8 @@ pub struct GatewayNeighbours {
     pub scheduler: SchedulerClient,
     /// The auditor, which verifies the state against its hash.
     pub auditor: AuditorClient,
-    /// The surveyor, which computes how many failures the cluster can survive.
-    pub surveyor: Recipient<GetTolerance>,
+    /// The surveyor, which computes how many failures the cluster can survive, and keeps the reports about the site.
+    pub surveyor: SurveyorClient,
     /// Gathers the metrics.
     pub monitor: std::sync::Arc<dyn minfs_daemon::monitoring::Monitored>,
 }
@@ -399,10 +403,68 @@ impl AuditorClient {
     }
 }
 
+/// A client for the surveyor actor.
+#[derive(Clone)]
+pub struct SurveyorClient {
+    get_tolerance: Recipient<GetTolerance>,
+    condition: Recipient<ConditionReported>,
+    follower: Recipient<FollowerReported>,
+    get_site_reports: Recipient<GetSiteReports>,
+}
+
+impl SurveyorClient {
+    const NAME: &str = "the surveyor";
+
+    /// Creates a client that sends its messages to `actor`.
+    pub fn new<A>(actor: &Addr<A>) -> Self
+    where
+        A: Actor<Context = Context<A>>
+            + Handler<GetTolerance>
+            + Handler<ConditionReported>
+            + Handler<FollowerReported>
+            + Handler<GetSiteReports>,
+    {
+        SurveyorClient {
+            get_tolerance: actor.clone().recipient(),
+            condition: actor.clone().recipient(),
+            follower: actor.clone().recipient(),
+            get_site_reports: actor.clone().recipient(),
+        }
+    }
+
+    /// Returns how many failures the cluster can survive, and the age of that result. See [`GetTolerance`].
+    pub(super) async fn tolerance(
+        &self,
+        call: &Call,
+        question: GetTolerance,
+    ) -> Result<Option<(Tolerance, Duration)>, Failure> {
+        Ok(ask(Self::NAME, &self.get_tolerance, question, &call.deadline).await?)
+    }
+
+    /// Records the problems and the data directories of a server.
+    pub(super) async fn report_condition(
+        &self,
+        call: &Call,
+        report: ConditionReported,
+    ) -> Result<(), Failure> {
+        Ok(ask(Self::NAME, &self.condition, report, &call.deadline).await?)
+    }
+
+    /// Records how far behind a follower is.
+    pub(super) async fn report_follower(&self, call: &Call, report: FollowerReported) -> Result<(), Failure> {
+        Ok(ask(Self::NAME, &self.follower, report, &call.deadline).await?)
+    }
+
+    /// Returns what servers and followers have reported to this node.
+    pub(super) async fn site_reports(&self, call: &Call) -> Result<SiteReports, Failure> {
+        Ok(ask(Self::NAME, &self.get_site_reports, GetSiteReports, &call.deadline).await??)
+    }
+}
+
 /// Sends a message to an actor, and waits for the reply until the service's deadline.
 ///
 /// This does not use actix's `send(..).timeout(..)`, because that timeout does not run while the mailbox is full.
-pub(super) async fn ask<M>(
+async fn ask<M>(
     actor: &'static str,
     recipient: &Recipient<M>,
     question: M,

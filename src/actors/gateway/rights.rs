@@ -7,13 +7,13 @@
 
 use minfs_proto::Rpc;
 use minfs_proto::ids::InodeId;
+use minfs_raft::clock::Clock;
 use minfs_state::domain::access::rights::{Access, Demand};
 use minfs_state::domain::command::{Subject, Target};
 use minfs_state::domain::state::Right;
 use minfs_state::storage::tables::StateView;
 
 use super::scanner::ScanError;
-use crate::unix_ms;
 
 /// The requirement that a caller must meet to use an RPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,14 +102,16 @@ pub(super) fn rule_of(rpc: Rpc) -> Rule {
 pub(super) struct Reader {
     pub subject: Subject,
     pub rule: Rule,
+    pub clock: Clock,
 }
 
 impl Reader {
     /// Looks up the caller's rights in `view`, the same transaction that serves the read.
     pub fn look(&self, view: &StateView<'_>) -> Result<ReadAccess, ScanError> {
-        let access = Access::of(view, &self.subject, unix_ms())??;
+        let now_ms = self.clock.unix_ms();
+        let access = Access::of(view, &self.subject, now_ms)??;
         let rule = self.rule;
-        Ok(ReadAccess { access, rule })
+        Ok(ReadAccess { access, now_ms, rule })
     }
 
     /// Checks the caller's right on `name` in `directory`. Streams repeat this for each page, because rights can be
@@ -132,6 +134,8 @@ impl Reader {
 /// The rights of a caller, as of one read transaction.
 pub(super) struct ReadAccess {
     pub access: Access,
+    /// The cluster's time at which the rights were looked up, in Unix milliseconds.
+    pub now_ms: i64,
     rule: Rule,
 }
 

@@ -20,7 +20,6 @@ use super::messages::ProposeError;
 use super::proposals::Proposal;
 use super::{READ_ROUND_TIMEOUT, RaftNodeActor};
 use crate::raft_node::settings::ReadMode;
-use crate::unix_ms;
 
 /// How many log entries are written at a time. The next batch fills meanwhile.
 const ENTRIES_IN_FLIGHT: usize = 4;
@@ -145,7 +144,7 @@ impl RaftNodeActor {
             if batch.is_empty() {
                 break;
             }
-            let time_ms = unix_ms();
+            let time_ms = self.clock.unix_ms();
             for proposal in &mut batch {
                 proposal.set_time(time_ms);
                 proposal.mark_sent();

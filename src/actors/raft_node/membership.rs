@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use actix::Recipient;
 use futures::future::join_all;
+use minfs_raft::clock::Clock;
 use minfs_raft::identity::{ClusterId, Identity};
 use minfs_raft::server::Raft;
 use minfs_raft::types::{Batch, Leaving, Node, NodeId, TypeConfig};
@@ -40,7 +41,6 @@ use super::messages::{PeerSpace, PeerSpaceReports};
 use super::peers::GrpcPeers;
 use crate::raft_node::settings::Peer;
 use crate::store::ClusterFormat;
-use crate::unix_ms;
 
 mod changes;
 mod forming;
@@ -115,6 +115,8 @@ pub struct MembershipPorts {
     pub format: ClusterFormat,
     /// The state, which says whether encryption is required.
     pub state: StateReader,
+    /// The cluster's time, for the commands of this task.
+    pub clock: Clock,
     /// Whether the members are the disks of one `minfs server`.
     pub is_standalone: bool,
     /// Why this node would not meet a requirement for encryption at rest. See [`FoundPeer::lacks_encryption`].
@@ -514,14 +516,14 @@ impl Membership {
                     let skip = UpkeepOp::SkipBlocks {
                         skip: skip_for_move(rand::random()),
                     };
-                    let skip = Batch(encode_batch([&Command::upkeep(unix_ms(), skip)]));
+                    let skip = Batch(encode_batch([&Command::upkeep(self.ports.clock.unix_ms(), skip)]));
                     self.raft.client_write(skip).await.map_err(write_error)?;
                 }
                 let change = ChangeMembers::SetNodes(nodes);
                 self.raft.change_membership(change, true).await
             }
             MembershipStep::RaiseFormat(format) => {
-                let raise = Command::upkeep(unix_ms(), UpkeepOp::RaiseFormat { format });
+                let raise = Command::upkeep(self.ports.clock.unix_ms(), UpkeepOp::RaiseFormat { format });
                 self.raft.client_write(Batch(encode_batch([&raise]))).await
             }
             MembershipStep::HandOver { leaving } => {

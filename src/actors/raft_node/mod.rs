@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 
 use actix::prelude::*;
 use futures::future::LocalBoxFuture;
+use minfs_raft::clock::Clock;
 use minfs_state::space::{Level, SpaceStatus};
 use minfs_state::storage::costs::ApplyCosts;
 use tokio::sync::watch;
@@ -91,6 +92,7 @@ pub struct RaftNodeActor {
     leadership: watch::Sender<LeadershipChanged>,
     queue: Queue,
     costs: ApplyCosts,
+    clock: Clock,
     /// How many batches of proposals have been sent to openraft or to the leader, and are not answered yet.
     in_flight: usize,
     /// When this node got its present role in the present term.
@@ -125,6 +127,7 @@ impl RaftNodeActor {
             leadership: watch::Sender::new(LeadershipChanged::UNKNOWN),
             queue: Queue::default(),
             costs: ApplyCosts::default(),
+            clock: Clock::default(),
             in_flight: 0,
             in_role_since: crate::now(),
             reads: ReadQueue::default(),
@@ -138,6 +141,11 @@ impl RaftNodeActor {
     /// `costs`.
     pub fn with_costs(self, costs: ApplyCosts) -> Self {
         RaftNodeActor { costs, ..self }
+    }
+
+    /// Makes the actor write the time of `clock` into commands, instead of this machine's time.
+    pub fn with_clock(self, clock: Clock) -> Self {
+        RaftNodeActor { clock, ..self }
     }
 
     /// Returns a watch channel with the current leader, as far as this node knows. Actors that must act on a change

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use actix::fut::{ActorFutureExt, WrapFuture};
 use actix::{AsyncContext, Context, Handler};
 use minfs_proto::ids::{BlockId, ServerId};
+use minfs_raft::clock::Clock;
 use minfs_state::domain::state::Erasure;
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::domain::upkeep::balance::{Relocations, ServerUse};
@@ -176,7 +177,14 @@ async fn run_pass(
     let replica_map = ReplicaMap::from(&reports);
     input.balances &= complete;
     let pass = tokio::task::spawn_blocking(move || {
-        let found = compare(&sources.state, &replica_map, &mut ledger, &input, &cancel)?;
+        let found = compare(
+            &sources.state,
+            &sources.clock,
+            &replica_map,
+            &mut ledger,
+            &input,
+            &cancel,
+        )?;
         Ok((ledger, found))
     });
     match pass.await.unwrap_or_else(|error| Err(PassError::from(error))) {
@@ -188,6 +196,7 @@ async fn run_pass(
 /// Compares the block records with the reports. This blocks the calling thread.
 fn compare(
     state: &StateReader,
+    clock: &Clock,
     replica_map: &ReplicaMap,
     ledger: &mut Ledger,
     input: &PassInput,
@@ -200,7 +209,7 @@ fn compare(
         policy: Policy {
             erasure: counters.erasure,
             replication: input.replication,
-            now_ms: crate::unix_ms(),
+            now_ms: clock.unix_ms(),
             delay_ms: input.erasure_delay.as_millis() as u64,
         },
         ..SETTINGS
@@ -485,6 +494,7 @@ mod tests {
         let (state, mut fsck, cancel) = (TestState::empty(), FsckState::default(), Cancel::default());
         compare(
             &state.reader(),
+            &Clock::default(),
             &(&reports).into(),
             &mut fsck.ledger,
             &input,

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use actix::fut::{ActorFutureExt, WrapFuture};
 use actix::{AsyncContext, Context, Handler};
 use minfs_proto::ids::{BlockId, ServerId};
+use minfs_raft::clock::Clock;
 use minfs_state::domain::blocks::epoch;
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::domain::upkeep::fsck::Replica;
@@ -29,7 +30,6 @@ use super::messages::{AllowMassDelete, GcDue, GcSummary};
 use super::passes::{Cancel, PassError, PassSources, RunningPass, SliceReader, has_rested};
 use super::proposals::{discard_orphans, release_garbage, skip_numbers};
 use crate::data_servers::messages::{DataServerReports, Removal, RemoveGarbage};
-use crate::unix_ms;
 
 /// The limits on the size of one plan. Work that does not fit is found again by the next pass.
 pub(super) const MAX_REMOVALS: usize = 500_000;
@@ -113,9 +113,16 @@ async fn run_pass(
         Err(error) => return (collector, Err(error)),
     };
     let replica_map = ReplicaMap::from(&reports);
-    let state = sources.state;
     let pass = tokio::task::spawn_blocking(move || {
-        let found = compare(&state, &replica_map, &mut collector, &allowed, settings, &cancel)?;
+        let found = compare(
+            &sources.state,
+            &sources.clock,
+            &replica_map,
+            &mut collector,
+            &allowed,
+            settings,
+            &cancel,
+        )?;
         Ok((collector, found))
     });
     match pass.await.unwrap_or_else(|error| Err(PassError::from(error))) {
@@ -134,6 +141,7 @@ async fn run_pass(
 /// Compares the reports with the block records. This blocks the calling thread.
 fn compare(
     state: &StateReader,
+    clock: &Clock,
     replica_map: &ReplicaMap,
     collector: &mut Collector,
     allowed: &BTreeSet<BlockId>,
@@ -142,7 +150,7 @@ fn compare(
 ) -> Result<(GcSummary, GcPlan), PassError> {
     let now = Now {
         instant: Instant::now(),
-        unix_ms: unix_ms(),
+        unix_ms: clock.unix_ms(),
     };
     let (records, counters) = (
         state.changed_blocks(collector.seen_records()),
@@ -262,7 +270,8 @@ impl SchedulerActor {
                 gc.allowed.retain(|block| gc.collector.orphans.contains(*block));
                 gc.begin_early |= gc.collector.wants_all();
                 gc.ended = Some((found.summary.finished, found.summary.took));
-                gc.planned_ms = unix_ms() - i64::try_from(found.summary.took.as_millis()).unwrap_or(0);
+                gc.planned_ms =
+                    self.clock.unix_ms() - i64::try_from(found.summary.took.as_millis()).unwrap_or(0);
                 gc.summary = Some(found.summary.clone());
                 gc.covered = coverage(&found.reports);
                 if found.reports.complete {

@@ -44,6 +44,7 @@ use std::time::{Duration, Instant};
 use actix::fut::{ActorFutureExt, WrapFuture};
 use actix::prelude::SendError;
 use actix::{Actor, AsyncContext, Context, Handler, Message, MessageResult, Recipient};
+use minfs_raft::clock::Clock;
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::space::SpaceWatch;
 use minfs_state::storage::StateReader;
@@ -127,6 +128,7 @@ pub struct SchedulerNeighbours {
 pub struct SchedulerActor {
     settings: SchedulerSettings,
     state: StateReader,
+    clock: Clock,
     space: SpaceWatch,
     proposer: Proposer,
     neighbours: SchedulerNeighbours,
@@ -147,12 +149,14 @@ impl SchedulerActor {
     pub fn new(
         settings: SchedulerSettings,
         state: StateReader,
+        clock: Clock,
         space: SpaceWatch,
         neighbours: SchedulerNeighbours,
     ) -> Self {
         SchedulerActor {
             settings,
             state,
+            clock,
             space,
             proposer: Proposer::new(neighbours.propose.clone()),
             neighbours,
@@ -173,6 +177,7 @@ impl SchedulerActor {
             reports: self.neighbours.reports.clone(),
             read_index: self.neighbours.read_index.clone(),
             state: self.state.clone(),
+            clock: self.clock.clone(),
         }
     }
 
@@ -224,9 +229,6 @@ impl Actor for SchedulerActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        if let Ok(counters) = self.state.read(|view| view.counters()) {
-            minfs_raft::clock::begin_after(counters.corrections.time_of(counters.last_stamp));
-        }
         let health_check = (self.settings.heartbeat_timeout / 5).clamp(HEALTH_CHECK.0, HEALTH_CHECK.1);
         notify_every(ctx, health_check, HealthCheckDue);
         notify_every(ctx, self.settings.poll_interval, ReclaimDue);

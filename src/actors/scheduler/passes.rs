@@ -45,6 +45,7 @@ use std::time::{Duration, Instant};
 
 use actix::Recipient;
 use minfs_proto::ids::BlockId;
+use minfs_raft::clock::Clock;
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::storage::tables::StateView;
 use minfs_state::storage::{StateReader, StorageError};
@@ -157,6 +158,7 @@ pub(super) struct PassSources {
     pub reports: Recipient<GetDataServerReports>,
     pub read_index: Recipient<GetReadIndex>,
     pub state: StateReader,
+    pub clock: Clock,
 }
 
 impl PassSources {

@@ -141,7 +141,7 @@ impl SchedulerActor {
     fn release_old_backup(&mut self, ctx: &mut Context<Self>) {
         let old = self.state.read(|view| {
             let until = horizon_for(view, view.counters()?.served_ms, self.keep_ms())?;
-            let now_ms = crate::unix_ms();
+            let now_ms = self.clock.unix_ms();
             let is_left = |name: &str| minfs_backup::time_of(name).is_some() || is_abandoned(name, now_ms);
             let has_expired = |snapshot: &Snapshot| match minfs_backup::Hold::parse(&snapshot.name) {
                 Some(hold) => hold.has_lapsed(now_ms),
@@ -219,7 +219,7 @@ impl SchedulerActor {
         // while no client changes anything.
         let is_corrected = self
             .state
-            .read(|view| Ok(view.counters()?.needs_correction(crate::unix_ms())));
+            .read(|view| Ok(view.counters()?.needs_correction(self.clock.unix_ms())));
         let is_due = |served: &Duration| *served >= record_interval(keep) || matches!(is_corrected, Ok(true));
         let Some(served) = served.filter(|served| !keep.is_zero() && is_due(served)) else {
             return;

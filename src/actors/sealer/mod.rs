@@ -1,7 +1,7 @@
 //! The *sealer* records the checksums of blocks whose writers sent none: blocks of old clients, and of earlier releases.
 //! It also reads back the copies that old DataServers make.
 //!
-//! Every node runs [`seal`] as a background task, but only the leader does any work. A new leader looks at all blocks
+//! Every node runs a [`SealerActor`], but only the leader does any work. A new leader looks at all blocks
 //! once, and from then on only at new blocks and at those that it could not seal.
 //!
 //! Invariant: the checksum of a block's file decides, if it has one (`files`). Otherwise a block is sealed only if every
@@ -10,27 +10,28 @@
 
 mod files;
 pub(crate) mod search;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::rc::Rc;
 use std::time::Duration;
 
-use actix::Recipient;
+use actix::{Actor, Context, Handler, Recipient};
 use futures::future::join_all;
+use minfs_client::Client;
 use minfs_client::files::{Files, Statements, TransferOptions};
-use minfs_client::{Client, Options, Source};
 use minfs_daemon::logging::LogThrottle;
 use minfs_net::Backoff;
 use minfs_proto::ids::{BlockId, ServerId};
 use minfs_proto::v1::{Block, BlockChecksums};
-use minfs_security::Tls;
 use minfs_security::tickets::TicketOffice;
 use minfs_state::domain::command::UpkeepOp;
 use minfs_state::domain::formats::WITH_BLOCK_CHECKSUMS;
 use minfs_state::domain::state::ServerStatus;
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::storage::{StateReader, StorageError};
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use self::files::Walked;
@@ -38,6 +39,7 @@ use self::search::{Reachable, copy_to_check, search};
 use crate::data_servers::messages::{
     CopyChecked, DataServerReport, DataServerReports, GetDataServerReports, GetUncheckedCopies,
 };
+use crate::leader_work::LeaderWork;
 use crate::proposer::Proposer;
 use crate::raft_node::messages::{LeadershipChanged, Propose};
 
@@ -72,6 +74,7 @@ pub struct SealerNeighbours {
     pub checked: Recipient<CopyChecked>,
 }
 
+/// The handles that sealing needs.
 struct Sealer {
     state: StateReader,
     tickets: TicketOffice,
@@ -149,52 +152,58 @@ pub(crate) fn seal_op(blocks: &[(u64, u32)]) -> UpkeepOp {
     }
 }
 
-/// Seals blocks whenever this node is the leader. Returns when the node stops. `server` is the `host:port` at which this
-/// node serves clients.
-///
-/// # Errors
-/// Fails if `server` is not a valid address.
-pub async fn seal(
-    state: StateReader,
-    tickets: TicketOffice,
-    tls: Tls,
-    server: String,
-    neighbours: SealerNeighbours,
-    mut leadership: watch::Receiver<LeadershipChanged>,
-) -> Result<(), minfs_client::Error> {
-    let client = Client::connect(
-        Source::servers(&server)?,
-        Options {
-            tls,
-            ..Options::default()
-        },
-    )
-    .await?;
-    let sealer = Sealer {
-        state,
-        tickets,
-        files: Files::new(
-            client,
-            TransferOptions {
-                stall: STALL,
-                ..TransferOptions::default()
-            },
-        ),
-        proposer: Proposer::new(neighbours.propose.clone()),
-        neighbours,
-        differences: LogThrottle::default(),
-    };
-    while leadership.wait_for(LeadershipChanged::is_leader).await.is_ok() {
-        tokio::select! {
-            () = sealer.seal_regularly() => {}
-            () = sealer.read_back_regularly() => {}
-            _ = leadership.wait_for(|change| !change.is_leader()) => {}
+/// The actor that seals blocks, and reads copies back, while this node leads. It must be subscribed to
+/// [`LeadershipChanged`].
+pub struct SealerActor {
+    sealer: Rc<Sealer>,
+    work: LeaderWork,
+}
+
+impl SealerActor {
+    /// Creates the actor, which does not know a leader yet. It reaches the DataServers with the settings of `client`.
+    pub fn new(
+        state: StateReader,
+        tickets: TicketOffice,
+        client: Client,
+        neighbours: SealerNeighbours,
+    ) -> Self {
+        let options = TransferOptions {
+            stall: STALL,
+            ..TransferOptions::default()
+        };
+        let sealer = Sealer {
+            state,
+            tickets,
+            files: Files::new(client, options),
+            proposer: Proposer::new(neighbours.propose.clone()),
+            neighbours,
+            differences: LogThrottle::default(),
+        };
+        SealerActor {
+            sealer: Rc::new(sealer),
+            work: LeaderWork::new(),
         }
     }
-    Ok(())
+}
+
+impl Actor for SealerActor {
+    type Context = Context<Self>;
+}
+
+impl Handler<LeadershipChanged> for SealerActor {
+    type Result = ();
+
+    fn handle(&mut self, change: LeadershipChanged, ctx: &mut Context<Self>) {
+        self.work.follow(change, ctx, self.sealer.clone().run());
+    }
 }
 
 impl Sealer {
+    /// Does the leader's work, beginning at the first block. It ends only when it is cancelled.
+    async fn run(self: Rc<Self>) {
+        tokio::join!(self.seal_regularly(), self.read_back_regularly());
+    }
+
     async fn seal_regularly(&self) {
         let mut backlog = Backlog::default();
         let mut backoff = BACKOFF;

@@ -1,6 +1,6 @@
 //! The surveyor computes the cluster's fault tolerance: how many zones, hosts, disks and MetaServers it can lose. The
 //! gateway asks it for operators, and the monitoring asks it for metrics. Begin reading at the handler of
-//! `GetTolerance`.
+//! `GetTolerance`. The actor also keeps the conditions and the followers that are reported to this node (`site`).
 //!
 //! The answer requires a *survey*, which is a scan of all files, so the actor works only on request. If a survey takes
 //! longer than the caller waits, the previous survey is used. The other MetaServers are checked again for every
@@ -9,6 +9,8 @@
 //! Invariants: only one survey runs at a time. A survey is used only as long as the same DataServers are running, with
 //! the same addresses and zones.
 
+pub mod messages;
+mod site;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -17,16 +19,18 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use actix::fut::{ActorFutureExt, WrapFuture};
-use actix::{Actor, AsyncContext, Context, Handler, Message, Recipient, ResponseActFuture};
+use actix::{Actor, AsyncContext, Context, Handler, Recipient, ResponseActFuture};
 use futures::future::{LocalBoxFuture, join_all};
 use minfs_proto::admin::Condition;
 use minfs_state::domain::blocks::failure_domains::host_of;
 use minfs_state::domain::state::ServerMode;
 use minfs_state::domain::upkeep::tolerance::{Backup, Defect, Disk, Obstacle, Site, Tolerance, Voter};
-use minfs_state::storage::StateReader;
+use minfs_state::storage::{StateReader, StorageError};
 use tokio::sync::watch;
 use tokio::time::timeout_at;
 
+use self::messages::{ConditionReported, FollowerReported, GetSiteReports, GetTolerance, SiteReports};
+use self::site::{Conditions, Followers};
 use self::survey::{Survey, layout_of, survey};
 use super::data_servers::messages::{DataServerReport, DataServerReports, GetDataServerReports};
 use super::raft_node::messages::{GetStatus, MemberStatus};
@@ -34,19 +38,6 @@ use super::raft_node::messages::{GetStatus, MemberStatus};
 /// Unless the caller asks for a fresh result, a scan of all files (survey) is reused for this many times as long as it
 /// took.
 const REST: u32 = 50;
-
-/// Asks how many failures the cluster can survive. The answer includes the age of the survey that it is based on. It is
-/// `None` if no survey has finished yet, or if this node is not the leader.
-#[derive(Clone, Debug, Default, Message)]
-#[rtype(result = "Option<(Tolerance, Duration)>")]
-pub struct GetTolerance {
-    /// Whether to begin a survey although the last one is recent.
-    pub afresh: bool,
-    /// How long to wait for the survey and for the MetaServers.
-    pub within: Duration,
-    /// What `minfs server` has reported about its disks.
-    pub condition: Condition,
-}
 
 /// How often the surveyor checks whether a lagging MetaServer has caught up.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
@@ -65,7 +56,7 @@ pub struct SurveyorNeighbours {
     pub status: Recipient<GetStatus>,
     /// Checks the health of another MetaServer.
     pub ping: Box<Ping>,
-    /// The schedule of backups.
+    /// Returns where the scheduled backups keep the content of files.
     pub backup: Box<dyn Fn() -> Backup>,
     /// Whether this MetaServer is a part of `minfs server`.
     pub is_standalone: bool,
@@ -78,6 +69,8 @@ pub struct SurveyorActor {
     is_running: bool,
     /// Set if a caller needs a newer survey than the running one: the time until which that caller waits.
     awaited_until: Option<Instant>,
+    conditions: Conditions,
+    followers: Followers,
 }
 
 impl SurveyorActor {
@@ -88,7 +81,17 @@ impl SurveyorActor {
             last: watch::Sender::default(),
             is_running: false,
             awaited_until: None,
+            conditions: Conditions::default(),
+            followers: Followers::default(),
         }
+    }
+
+    /// Returns where the site has a backup. A follower's recent copy counts as a backup elsewhere.
+    fn backup(&self) -> Backup {
+        if self.followers.have_recent_copy(crate::now()) {
+            return Backup::Elsewhere;
+        }
+        (self.neighbours.backup)()
     }
 
     fn begin(&mut self, ctx: &mut Context<Self>) {
@@ -113,11 +116,7 @@ impl Handler<GetTolerance> for SurveyorActor {
 
     fn handle(
         &mut self,
-        GetTolerance {
-            afresh,
-            within,
-            condition,
-        }: GetTolerance,
+        GetTolerance { afresh, within }: GetTolerance,
         _: &mut Context<Self>,
     ) -> Self::Result {
         let (asked, reports) = (Instant::now(), self.neighbours.reports.clone());
@@ -141,9 +140,11 @@ impl Handler<GetTolerance> for SurveyorActor {
                 }
             }
             let (neighbours, mut last) = (actor.neighbours.clone(), actor.last.subscribe());
+            let condition = actor.conditions.all(crate::now());
+            let backup = actor.backup();
             let answer = async move {
                 reports.complete.then_some(())?;
-                let site = neighbours.site(&reports, within, condition).await?;
+                let site = neighbours.site(&reports, within, condition, backup).await?;
                 let surveyed = last.wait_for(|last| last.as_ref().filter(&counts).is_some_and(is_recent));
                 drop(timeout_at((asked + within).into(), surveyed).await);
                 let last = last.borrow();
@@ -155,6 +156,35 @@ impl Handler<GetTolerance> for SurveyorActor {
             };
             answer.into_actor(actor)
         }))
+    }
+}
+
+impl Handler<ConditionReported> for SurveyorActor {
+    type Result = ();
+
+    fn handle(&mut self, report: ConditionReported, _: &mut Context<Self>) {
+        self.conditions
+            .record(report.reporter, report.condition, crate::now());
+    }
+}
+
+impl Handler<FollowerReported> for SurveyorActor {
+    type Result = ();
+
+    fn handle(&mut self, report: FollowerReported, _: &mut Context<Self>) {
+        self.followers.record(report, crate::now());
+    }
+}
+
+impl Handler<GetSiteReports> for SurveyorActor {
+    type Result = Result<SiteReports, StorageError>;
+
+    fn handle(&mut self, _: GetSiteReports, _: &mut Context<Self>) -> Self::Result {
+        let now = crate::now();
+        Ok(SiteReports {
+            condition: self.conditions.all(now),
+            followers: self.followers.all(&self.neighbours.state, now)?,
+        })
     }
 }
 
@@ -179,6 +209,7 @@ impl SurveyorNeighbours {
         reports: &DataServerReports,
         within: Duration,
         condition: Condition,
+        backup: Backup,
     ) -> Option<Site> {
         let (until, status) = (
             Instant::now() + within,
@@ -220,7 +251,7 @@ impl SurveyorNeighbours {
             )
             .await,
             replication: reports.written_replicas.unwrap_or(1),
-            backup: (self.backup)(),
+            backup,
         })
     }
 }

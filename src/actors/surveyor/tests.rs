@@ -2,12 +2,14 @@
 
 use std::cell::{Cell, RefCell};
 
+use actix::Addr;
 use minfs_proto::path::CleanPath;
 use minfs_state::domain::command::Outcome;
 use minfs_state::domain::upkeep::replica_map::ReplicaMap;
 use minfs_state::domain::upkeep::tolerance::Exposure;
 use minfs_state::storage::testing::{plan_of, snapshot_of};
 
+use super::site::{FORGOTTEN_AFTER, LASTS, RECENT};
 use super::survey::{Cursor, page};
 use super::*;
 use crate::raft_node::messages::NodeStatus;
@@ -72,11 +74,7 @@ async fn each_answer_is_about_the_servers_that_run_now() {
     let ask = async |afresh| {
         // The surveyor waits the whole timeout for a lagging MetaServer, so keep the timeout short in that case.
         let within = Duration::from_millis(if matched.get() == 7 { 20_000 } else { 100 });
-        let question = GetTolerance {
-            afresh,
-            within,
-            ..GetTolerance::default()
-        };
+        let question = GetTolerance { afresh, within };
         let answer = surveyor.send(question).await.unwrap();
         answer.map(|(found, _)| (found.hosts, found.disks))
     };
@@ -96,6 +94,106 @@ async fn each_answer_is_about_the_servers_that_run_now() {
     assert_eq!(ask(true).await, Some((0, 0)), "the file of the snapshot counts");
     reports.borrow_mut().complete = false;
     assert_eq!(ask(true).await, None);
+}
+
+/// Starts the surveyor of a `minfs server` with one disk and no scheduled backups.
+fn on_one_disk(state: &TestState) -> Addr<SurveyorActor> {
+    let registry = Probe::new(|_: &GetDataServerReports| DataServerReports {
+        complete: true,
+        servers: vec![report(1)],
+        ..DataServerReports::default()
+    });
+    let raft_node = Probe::new(|_: &GetStatus| {
+        let mut status = node_status(vec![member(1)]);
+        status.space = minfs_state::space::SpaceStatus::with(1000, 100);
+        status
+    });
+    SurveyorActor::new(SurveyorNeighbours {
+        is_standalone: true,
+        state: state.reader(),
+        reports: registry.recipient(),
+        status: raft_node.recipient(),
+        ping: Box::new(|_, _| unreachable!("there is no other MetaServer")),
+        backup: Box::new(|| Backup::Unknown),
+    })
+    .start()
+}
+
+async fn site_reports(surveyor: &Addr<SurveyorActor>) -> SiteReports {
+    surveyor.send(GetSiteReports).await.unwrap().unwrap()
+}
+
+fn follower(user: &str, has_right: bool) -> FollowerReported {
+    FollowerReported {
+        user: user.to_owned(),
+        has_right,
+        behind_ms: Some(500),
+        problem: String::new(),
+    }
+}
+
+#[actix::test]
+async fn a_condition_replaces_the_last_one_of_its_reporter_and_expires() {
+    tokio::time::pause();
+    let state = TestState::empty();
+    let surveyor = on_one_disk(&state);
+    let report = async |reporter, problem: &str| {
+        let condition = Condition {
+            problems: vec![problem.to_owned()],
+            ..Condition::default()
+        };
+        surveyor
+            .send(ConditionReported { reporter, condition })
+            .await
+            .unwrap();
+    };
+    report(1, "old").await;
+    report(2, "other").await;
+    tokio::time::advance(LASTS / 2).await;
+    report(1, "new").await;
+    assert_eq!(site_reports(&surveyor).await.condition.problems, ["new", "other"]);
+    tokio::time::advance(LASTS / 2).await;
+    assert_eq!(site_reports(&surveyor).await.condition.problems, ["new"]);
+}
+
+#[actix::test]
+async fn an_administrator_who_stops_following_falls_behind_and_is_forgotten() {
+    tokio::time::pause();
+    let state = TestState::empty();
+    let surveyor = on_one_disk(&state);
+    surveyor.send(follower("admin", false)).await.unwrap();
+    tokio::time::advance(Duration::from_secs(2)).await;
+    let expected = minfs_proto::admin::Follower {
+        user: "admin".to_owned(),
+        behind_ms: 2500,
+        has_copy: true,
+        problem: String::new(),
+        silent_ms: 2000,
+    };
+    assert_eq!(site_reports(&surveyor).await.followers, [expected]);
+    tokio::time::advance(FORGOTTEN_AFTER).await;
+    assert_eq!(site_reports(&surveyor).await.followers, []);
+}
+
+#[actix::test]
+async fn only_a_recent_copy_of_a_user_with_the_right_counts_as_a_backup() {
+    let state = TestState::empty();
+    let surveyor = on_one_disk(&state);
+    let summary_after = async |report: FollowerReported| {
+        surveyor.send(report).await.unwrap();
+        let question = GetTolerance {
+            afresh: true,
+            within: Duration::from_secs(20),
+        };
+        surveyor.send(question).await.unwrap().unwrap().0.summary
+    };
+    let without_backup = summary_after(follower("admin", false)).await;
+    assert_ne!(summary_after(follower("standby", true)).await, without_backup);
+    let far_behind = FollowerReported {
+        behind_ms: Some(RECENT.as_millis() as u64),
+        ..follower("standby", true)
+    };
+    assert_eq!(summary_after(far_behind).await, without_backup);
 }
 
 #[test]

@@ -25,7 +25,6 @@ use minfs_state::storage::tables::StateView;
 use crate::data_servers::DataServersActor;
 use crate::data_servers::messages::DataServerCommand;
 use crate::data_servers::reports::Stock;
-use crate::unix_ms;
 
 #[cfg(test)]
 mod tests;
@@ -119,13 +118,15 @@ impl Rewrites {
         (attempts.due <= now).then_some(attempts)
     }
 
-    /// Searches for the next file that `server` should rewrite, and returns its path.
+    /// Searches for the next file that `server` should rewrite, and returns its path. `now_ms` is the cluster's
+    /// time.
     fn next(
         &mut self,
         state: &StateView<'_>,
         stock: &Stock,
         server: ServerId,
         now: Instant,
+        now_ms: i64,
     ) -> Result<Option<String>, StorageError> {
         let start = || (InodeId::NONE, String::new());
         let (mut place, ordered) = self.searches.get(&server).cloned().unwrap_or((start(), None));
@@ -147,7 +148,7 @@ impl Rewrites {
             };
             first.get_or_insert_with(|| next.clone());
             place = next;
-            path = self.order(state, stock, &place, now, &mut work)?;
+            path = self.order(state, stock, &place, now, now_ms, &mut work)?;
         }
         self.searches
             .insert(server, (place, path.is_some().then_some(now)));
@@ -162,6 +163,7 @@ impl Rewrites {
         stock: &Stock,
         place: &FileKey,
         now: Instant,
+        now_ms: i64,
         work: &mut usize,
     ) -> Result<Option<String>, StorageError> {
         *work += FILE;
@@ -183,7 +185,7 @@ impl Rewrites {
                 LastLink::Keep,
             )
         };
-        if !is_worth_rewriting(state, stock, &file, work)? || directory()?.is_err() {
+        if !is_worth_rewriting(state, stock, &file, now_ms, work)? || directory()?.is_err() {
             attempts.due = now + Backoff::new(RECHECK, TIMEOUT).after(attempts.skipped);
             attempts.skipped = attempts.skipped.saturating_add(1);
             return Ok(None);
@@ -203,9 +205,10 @@ fn is_worth_rewriting(
     state: &StateView<'_>,
     stock: &Stock,
     file: &Entry,
+    now_ms: i64,
     work: &mut usize,
 ) -> Result<bool, StorageError> {
-    if file.origin.writer.is_some() && unix_ms().abs_diff(file.since.ms()) < QUIET_MS {
+    if file.origin.writer.is_some() && now_ms.abs_diff(file.since.ms()) < QUIET_MS {
         return Ok(false);
     }
     let mut pieces = file.pieces().to_vec();
@@ -261,7 +264,10 @@ impl DataServersActor {
         first.inspect_err(failed).ok()??;
         let stock = self.stock(now)?;
         let rewrites = &mut self.view.as_mut()?.rewrites;
-        let found = self.state.read(|state| rewrites.next(state, &stock, server, now));
+        let now_ms = self.clock.unix_ms();
+        let found = self
+            .state
+            .read(|state| rewrites.next(state, &stock, server, now, now_ms));
         let path = found.inspect_err(failed).ok()??;
         Some(DataServerCommand::Rewrite { path })
     }

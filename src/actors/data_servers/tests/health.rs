@@ -60,6 +60,25 @@ async fn servers_that_are_silent_or_full_get_no_blocks() {
 }
 
 #[actix::test]
+async fn the_reports_count_the_refusals_for_space_of_this_term() {
+    let harness = Harness::new().with_three();
+    for term in [1, 2] {
+        harness.becomes(term, Role::Leader).await;
+        for n in [1, 2] {
+            let full = HeartbeatReceived {
+                free_space: BLOCK - 1,
+                ..heartbeat(n, vec![])
+            };
+            harness.receive(full).await.unwrap();
+        }
+        for refused in 0..3 {
+            assert_eq!(harness.all_reports().await.refused_for_space, refused);
+            harness.plan(1).unwrap_err();
+        }
+    }
+}
+
+#[actix::test]
 async fn successive_allocations_start_at_successive_servers() {
     let harness = Harness::new().with_three();
     harness.apply(register_data_server(4));

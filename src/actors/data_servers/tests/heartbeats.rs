@@ -1,7 +1,8 @@
 //! Heartbeats, registrations and reports.
 
+use minfs_raft::clock::own_ms;
+
 use super::*;
-use crate::unix_ms;
 
 #[actix::test]
 async fn only_the_leader_takes_heartbeats() {
@@ -23,7 +24,7 @@ async fn only_the_leader_takes_heartbeats() {
 
 #[actix::test]
 async fn a_new_dataserver_is_registered_once_and_reported() {
-    let (mut harness, before) = (Harness::new(), unix_ms());
+    let (mut harness, before) = (Harness::new(), own_ms());
     harness.becomes(1, Role::Leader).await;
     assert_eq!(harness.receive(heartbeat(1, vec![9, 7, 8])).await, Ok(vec![]));
     let proposal = harness.raft.next().await;
@@ -38,7 +39,7 @@ async fn a_new_dataserver_is_registered_once_and_reported() {
     assert_eq!(harness.proposed().await, [], "nothing changed");
     let reports = harness.reports().await;
     let reported_ms = reports[0].reported_ms.unwrap();
-    assert!((before..=unix_ms()).contains(&reported_ms), "{reported_ms}");
+    assert!((before..=own_ms()).contains(&reported_ms), "{reported_ms}");
     let expected = DataServerReport {
         takes_shards: false,
         addr: "host-1:8001".to_owned(),
@@ -161,7 +162,16 @@ async fn the_result_of_the_proposal_answers_the_heartbeat() {
         let raft = Probe::new(move |_: &Propose| answer.clone());
         let state = TestState::empty();
         let contacts = watch::Sender::new(Contacts::default());
-        let actor = DataServersActor::new(settings(), state.reader(), contacts, raft.recipient()).start();
+        let refusals = watch::Sender::default().subscribe();
+        let actor = DataServersActor::new(
+            settings(),
+            state.reader(),
+            Clock::default(),
+            contacts,
+            refusals,
+            raft.recipient(),
+        )
+        .start();
         actor.send(role(1, Role::Leader)).await.unwrap();
         assert_eq!(
             actor.send(heartbeat(1, vec![])).await.unwrap(),

@@ -87,8 +87,21 @@ impl Harness {
             }
         });
         let contacts = watch::Sender::new(Contacts::default());
-        let planner = AllocationPlanner::new(settings.clone(), state.reader(), contacts.subscribe());
-        let actor = DataServersActor::new(settings, state.reader(), contacts, raft.recipient()).start();
+        let planner = AllocationPlanner::new(
+            settings.clone(),
+            state.reader(),
+            Clock::default(),
+            contacts.subscribe(),
+        );
+        let actor = DataServersActor::new(
+            settings,
+            state.reader(),
+            Clock::default(),
+            contacts,
+            planner.watch_refusals(),
+            raft.recipient(),
+        )
+        .start();
         Harness {
             state,
             raft,

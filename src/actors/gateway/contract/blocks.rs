@@ -172,7 +172,7 @@ async fn existing_blocks(
     let replica_map = reports
         .map(|reports| ReplicaMap::from(&reports))
         .unwrap_or_default();
-    let (wanted, reader) = (path.clone(), call.reader());
+    let (wanted, reader) = (path.clone(), call.reader(&backend.clock));
     let (office, old_port, empty) = (
         backend.settings.tickets.clone(),
         old_port(backend, call),

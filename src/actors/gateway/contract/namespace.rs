@@ -77,7 +77,11 @@ pub(super) async fn stat(
 ) -> Result<Encoded, Failure> {
     let path = CleanPath::parse(&request.path)?;
     backend.neighbours.raft_node.await_read(call).await?;
-    let (reader, old_port, empty) = (call.reader(), old_port(backend, call), backend.answer(call));
+    let (reader, old_port, empty) = (
+        call.reader(&backend.clock),
+        old_port(backend, call),
+        backend.answer(call),
+    );
     let scan = backend.scanner.scan(call, move |view| {
         let locator = Locator::new(view).for_old_port(old_port.as_deref());
         stat_with_replicas(view, &reader.look(view)?, &path, locator, empty.sibling())
@@ -94,7 +98,7 @@ pub(super) async fn list(
 ) -> Result<Encoded, Failure> {
     let path = CleanPath::parse(&request.path)?;
     backend.neighbours.raft_node.await_read(call).await?;
-    let (reader, empty) = (call.reader(), backend.answer(call));
+    let (reader, empty) = (call.reader(&backend.clock), backend.answer(call));
     let scan = backend.scanner.scan(call, move |view| {
         children(view, &reader.look(view)?, &path, empty.sibling())
     });

@@ -39,7 +39,7 @@ pub(super) async fn check(backend: &Backend, call: &Call, op: &ClientOp) -> Resu
     else {
         return Ok(());
     };
-    let (reader, id, written) = (call.reader(), call.request_id()?, (*inode, *size));
+    let (reader, id, written) = (call.reader(&backend.clock), call.request_id()?, (*inode, *size));
     let (file, md5) = (target.clone(), checksums.md5.clone());
     let scan = move |view: &StateView<'_>| {
         // Let a retried request through, so that it gets its original answer.

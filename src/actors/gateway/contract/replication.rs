@@ -73,7 +73,11 @@ pub(super) async fn info(
     }
     backend.neighbours.raft_node.await_read(call).await?;
     let replica_map = ReplicaMap::from(&backend.neighbours.registry.reports(call).await?);
-    let (reader, old_port, answer) = (call.reader(), old_port(backend, call), backend.answer(call));
+    let (reader, old_port, answer) = (
+        call.reader(&backend.clock),
+        old_port(backend, call),
+        backend.answer(call),
+    );
     let scan = backend.scanner.scan_large(call, move |view| {
         let look = reader.look(view)?;
         let inspector = Inspector {

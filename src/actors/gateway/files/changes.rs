@@ -5,6 +5,7 @@ use minfs_proto::ids::BlockId;
 use minfs_proto::limits::{MAX_ALLOCATED_BLOCKS, MAX_CLOCK_SKEW_MS, MAX_OPERATIONS};
 use minfs_proto::v1;
 use minfs_proto::v1::operation_result::Result as P;
+use minfs_raft::clock::Clock;
 use minfs_state::domain::command::{Applied, ClientOp, Group, Op, Outcome, Part, Refusal};
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::encoding::{conflict_to_proto, digest_by, moment_to_proto, operation_from_proto};
@@ -19,7 +20,6 @@ use crate::gateway::locator::allocated_bytes;
 use crate::gateway::lowering;
 use crate::gateway::status::Failure;
 use crate::raft_node::messages::ProposeError;
-use crate::unix_ms;
 
 /// Checks and carries out the operations of a `Change` request, and returns the result of each.
 pub(super) async fn change(
@@ -38,7 +38,10 @@ pub(super) async fn change(
             "the checksums in the request were damaged on their way",
         ));
     }
-    request.operations.iter().try_for_each(check_clock)?;
+    request
+        .operations
+        .iter()
+        .try_for_each(|operation| check_clock(operation, &backend.clock))?;
     let ops = request.operations.into_iter().map(operation_from_proto);
     let ops = ops.collect::<Result<Vec<_>, _>>()?;
     check_ops(backend, &ops)?;
@@ -52,10 +55,10 @@ pub(super) async fn change(
 /// Refuses to set an S3 retention if the sender's clock differs too much from this node's clock. The sender computes
 /// the end date, but the leader's clock enforces it, so skew changes the length of the retention. Nobody could correct
 /// that afterwards.
-fn check_clock(operation: &v1::Operation) -> Result<(), Refusal> {
+fn check_clock(operation: &v1::Operation, clock: &Clock) -> Result<(), Refusal> {
     if let Some(v1::operation::Operation::ChangeVersion(change)) = &operation.operation
         && change.lock.is_some_and(|lock| lock.retention.is_some())
-        && let Some(skew) = change.sent_ms.map(|sent_ms| sent_ms.abs_diff(unix_ms()))
+        && let Some(skew) = change.sent_ms.map(|sent_ms| sent_ms.abs_diff(clock.unix_ms()))
         && skew > MAX_CLOCK_SKEW_MS.unsigned_abs()
     {
         let minutes = skew / 60_000;
@@ -353,6 +356,7 @@ mod tests {
 
     #[test]
     fn a_retention_from_a_wrong_clock_is_refused() {
+        let clock = Clock::default();
         for (minutes, is_refused) in [
             (0, false),
             (14, false),
@@ -366,13 +370,13 @@ mod tests {
             };
             let change = v1::ChangeVersion {
                 lock: Some(lock),
-                sent_ms: Some(unix_ms() + minutes * 60_000),
+                sent_ms: Some(clock.unix_ms() + minutes * 60_000),
                 ..Default::default()
             };
             let operation = v1::Operation {
                 operation: Some(v1::operation::Operation::ChangeVersion(change)),
             };
-            assert_eq!(check_clock(&operation).is_err(), is_refused, "{minutes}");
+            assert_eq!(check_clock(&operation, &clock).is_err(), is_refused, "{minutes}");
         }
     }
 }

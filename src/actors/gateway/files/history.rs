@@ -28,7 +28,7 @@ use crate::gateway::status::Failure;
 /// Returns all snapshots, and how far back the history can be read.
 pub(super) async fn snapshots(backend: &Backend, call: &Call) -> Result<v1::ListSnapshotsResponse, Failure> {
     backend.neighbours.raft_node.await_read(call).await?;
-    let reader = call.reader();
+    let reader = call.reader(&backend.clock);
     let read = move |view: &StateView<'_>| {
         reader.look(view)?;
         Ok((
@@ -64,7 +64,7 @@ pub(super) async fn history(
         return Err(Refusal::invalid_argument("`newest` cannot be combined with `deleted`").into());
     }
     backend.neighbours.raft_node.await_read(call).await?;
-    let reader = call.reader();
+    let reader = call.reader(&backend.clock);
     let asked = (reader.clone(), target.clone());
     if request.deleted {
         let find = move |view: &StateView<'_>| {
@@ -73,7 +73,7 @@ pub(super) async fn history(
         let directory = backend.scanner.scan(call, find).await?.inode;
         let read = move |view: &StateView<'_>, from: String, size: usize| {
             reader.check(view, directory, "", &target)?;
-            deleted(view, directory, from, size)
+            deleted(view, reader.clock.unix_ms(), directory, from, size)
         };
         return Ok(pages(backend.clone(), call, String::new(), read));
     }
@@ -99,7 +99,7 @@ pub(super) async fn history(
     let (place, after) = backend.scanner.scan(call, find).await?;
     let read = move |view: &StateView<'_>, after: Stamp, size: usize| {
         reader.check(view, place.directory, &place.name, &target)?;
-        versions(view, &place, after, size)
+        versions(view, reader.clock.unix_ms(), &place, after, size)
     };
     Ok(pages(backend.clone(), call, after, read))
 }
@@ -132,6 +132,7 @@ fn end_of_older(view: &StateView<'_>, place: &Dentry, newest: u32) -> Result<Sta
 /// page begins. The current version comes last.
 fn versions(
     view: &StateView<'_>,
+    now_ms: i64,
     place: &Dentry,
     mut after: Stamp,
     size: usize,
@@ -143,7 +144,7 @@ fn versions(
         }
         after = past.until;
         if past.stood() {
-            let version = version(view, name, past)?;
+            let version = version(view, now_ms, name, past)?;
             bytes += version.encoded_len();
             versions.push(version);
         }
@@ -155,7 +156,7 @@ fn versions(
     if let Some(present) = view.entry(place.directory, &place.name)? {
         versions.push(v1::Version {
             author: present.attributes.author.clone(),
-            node: Some(node(view, place.name.clone(), present, Stamp::PRESENT)?),
+            node: Some(node(view, now_ms, place.name.clone(), present, Stamp::PRESENT)?),
             ..v1::Version::default()
         });
     }
@@ -166,6 +167,7 @@ fn versions(
 /// starting at `from`.
 fn deleted(
     view: &StateView<'_>,
+    now_ms: i64,
     directory: InodeId,
     from: String,
     size: usize,
@@ -181,7 +183,7 @@ fn deleted(
         if let Some(last) = last
             && view.entry(directory, &name)?.is_none()
         {
-            let version = version(view, name.clone(), last)?;
+            let version = version(view, now_ms, name.clone(), last)?;
             bytes += version.encoded_len();
             versions.push(version);
         }
@@ -193,14 +195,19 @@ fn deleted(
     Ok((v1::HistoryPage { versions }, found.map(|(name, _)| name)))
 }
 
-fn version(view: &StateView<'_>, name: String, past: PastEntry) -> Result<v1::Version, ScanError> {
+fn version(
+    view: &StateView<'_>,
+    now_ms: i64,
+    name: String,
+    past: PastEntry,
+) -> Result<v1::Version, ScanError> {
     let until = past.until;
     Ok(v1::Version {
         is_interim: past.is_interim(),
         by_rmdir: past.role.by_rmdir,
         author: past.entry.attributes.author.clone(),
         deleted_files: deleted_files(view, &past)?,
-        node: Some(node(view, name, past.entry, until.before())?),
+        node: Some(node(view, now_ms, name, past.entry, until.before())?),
         until: until.0,
         ended_by: match past.ended_by {
             Change::Deleted => v1::Change::Deleted,

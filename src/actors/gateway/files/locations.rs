@@ -102,7 +102,7 @@ async fn locate_now(
 ) -> Result<(Encoded, u64), Failure> {
     let (target, at) = (target_from_proto(request.target)?, moment_from_proto(request.at));
     let (reader, office, empty) = (
-        call.reader(),
+        call.reader(&backend.clock),
         backend.settings.tickets.clone(),
         backend.answer(call),
     );
@@ -164,7 +164,7 @@ async fn locate_now(
         located.node = Some(v1::Node {
             arrived: arrival.arrived.0,
             renamed: arrival.renamed.0,
-            ..node(view, name, entry, at)?
+            ..node(view, look.now_ms, name, entry, at)?
         });
         answer.merge(&located)?;
         Ok((answer, count))
@@ -194,7 +194,7 @@ pub(super) async fn locate_page(
 ) -> Result<v1::LocatePageResponse, Failure> {
     let target = target_from_proto(request.target.take())?;
     backend.neighbours.raft_node.await_read(call).await?;
-    let (reader, office) = (call.reader(), backend.settings.tickets.clone());
+    let (reader, office) = (call.reader(&backend.clock), backend.settings.tickets.clone());
     let scan = backend.scanner.scan(call, move |view| {
         let entry = located_before(view, reader.look(view)?.demand(), &target, &request)?;
         let (contents, extents) = (true, request.extents);

@@ -44,7 +44,7 @@ pub(super) async fn list_objects(
 ) -> Result<v1::ListObjectsResponse, Failure> {
     let at = moment_from_proto(request.at);
     let at_or_all = (!request.versions).then_some(at);
-    let read = move |view: &StateView<'_>, bucket: &Entry, question: Question| {
+    let read = move |view: &StateView<'_>, now_ms: i64, bucket: &Entry, question: Question| {
         let page = list(
             view,
             bucket.inode,
@@ -57,7 +57,7 @@ pub(super) async fn list_objects(
         let found = page
             .found
             .into_iter()
-            .map(|found| to_proto(view, found, at, &mut last));
+            .map(|found| to_proto(view, now_ms, found, at, &mut last));
         Ok(v1::ListObjectsResponse {
             found: found.collect::<Result<_, ScanError>>()?,
             next: page.next.map(position_to_proto),
@@ -72,7 +72,7 @@ pub(super) async fn list_versions(
     call: &Call,
     request: v1::ListObjectsRequest,
 ) -> Result<v1::ListVersionsResponse, Failure> {
-    let read = |view: &StateView<'_>, bucket: &Entry, question: Question| {
+    let read = |view: &StateView<'_>, now_ms: i64, bucket: &Entry, question: Question| {
         let of_bucket = Some(View::of(view, bucket)?);
         let page = list(
             view,
@@ -83,7 +83,7 @@ pub(super) async fn list_versions(
             },
         )?;
         let versions = page.found.into_iter().map(|ListItem { key, what }| match what {
-            ListItemKind::Listed(version) => version_to_proto(view, key, &version),
+            ListItemKind::Listed(version) => version_to_proto(view, now_ms, key, &version),
             ListItemKind::Prefix | ListItemKind::Stood(_) => Ok(v1::ObjectVersion {
                 key,
                 ..v1::ObjectVersion::default()
@@ -97,13 +97,13 @@ pub(super) async fn list_versions(
     page(backend, call, request, Stamp::PRESENT, read).await
 }
 
-/// Checks a request for a list, and answers it with `read`.
+/// Checks a request for a list, and answers it with `read`, which also gets the cluster's time.
 async fn page<P: Send + 'static>(
     backend: &Backend,
     call: &Call,
     request: v1::ListObjectsRequest,
     at: Stamp,
-    read: impl Fn(&StateView<'_>, &Entry, Question) -> Result<P, ScanError> + Send + Sync + 'static,
+    read: impl Fn(&StateView<'_>, i64, &Entry, Question) -> Result<P, ScanError> + Send + Sync + 'static,
 ) -> Result<P, Failure> {
     let limit = request.limit;
     if !(1..=MAX_FOUND).contains(&limit) {
@@ -115,7 +115,7 @@ async fn page<P: Send + 'static>(
 
     let reader = Reader {
         rule: Rule::See,
-        ..call.reader()
+        ..call.reader(&backend.clock)
     };
     let since_ms = backend.settings.member_since_ms;
     let scan = Arc::new(move |view: &StateView<'_>, records: usize| {
@@ -142,7 +142,7 @@ async fn page<P: Send + 'static>(
             limit: records.min(limit as usize),
             records,
         };
-        read(view, &bucket, question)
+        read(view, look.now_ms, &bucket, question)
     });
     if let Some(page) = backend
         .scanner
@@ -177,7 +177,7 @@ pub(super) async fn stat_version(
 ) -> Result<v1::ObjectVersion, Failure> {
     let (bucket, key) = (target_from_proto(request.bucket)?, key_from_proto(request.key)?);
     backend.neighbours.raft_node.await_read(call).await?;
-    let (reader, id) = (call.reader(), request.id);
+    let (reader, id) = (call.reader(&backend.clock), request.id);
     let scan = move |view: &StateView<'_>| {
         let look = reader.look(view)?;
         let mut versions = Key::find(view, look.demand(), &bucket, &key)??.versions();
@@ -186,19 +186,20 @@ pub(super) async fn stat_version(
             id => versions.find(view, id)?,
         };
         let missing = || Refusal::not_found(format!("version not found: {bucket}/{key}"));
-        version_to_proto(view, key.clone(), &found.ok_or_else(missing)?)
+        version_to_proto(view, look.now_ms, key.clone(), &found.ok_or_else(missing)?)
     };
     backend.scanner.scan(call, scan).await
 }
 
 fn version_to_proto(
     view: &StateView<'_>,
+    now_ms: i64,
     key: String,
     version: &Version,
 ) -> Result<v1::ObjectVersion, ScanError> {
     let node = version
         .entry()
-        .map(|entry| node(view, String::new(), entry.clone(), version.stored));
+        .map(|entry| node(view, now_ms, String::new(), entry.clone(), version.stored));
     let moves = arrival(view, version.directory())?;
     let (arrived, renamed) = (
         version.present_in().map_or(0, |_| moves.arrived.0),
@@ -226,6 +227,7 @@ fn version_to_proto(
 /// directory's [`arrival`].
 fn to_proto(
     view: &StateView<'_>,
+    now_ms: i64,
     found: ListItem,
     at: Stamp,
     last: &mut (InodeId, Stamp),
@@ -244,7 +246,7 @@ fn to_proto(
         key: found.key,
         node: Some(v1::Node {
             arrived,
-            ..node(view, String::new(), version.entry, at)?
+            ..node(view, now_ms, String::new(), version.entry, at)?
         }),
         since: version.since.0,
         until: moment_to_proto(version.until),

@@ -39,7 +39,6 @@ use crate::gateway::files::pages::{PAGE_BYTES, pages};
 use crate::gateway::rights::Reader;
 use crate::gateway::scanner::ScanError;
 use crate::gateway::status::Failure;
-use crate::unix_ms;
 
 /// Returns the attributes of a file, directory or symbolic link.
 pub(super) async fn stat(
@@ -53,7 +52,7 @@ pub(super) async fn stat(
         false => LastLink::Follow,
     };
     backend.neighbours.raft_node.await_read(call).await?;
-    let (reader, since_ms) = (call.reader(), backend.settings.member_since_ms);
+    let (reader, since_ms) = (call.reader(&backend.clock), backend.settings.member_since_ms);
     let stat = move |view: &StateView<'_>| {
         let look = reader.look(view)?;
         let (name, entry, arrival) =
@@ -73,7 +72,14 @@ pub(super) async fn stat(
             // A rename clears the file's recorded writer, so check whether any session holds the file.
             None => view.is_held(entry.inode)?,
         };
-        let node = visible_node(view, visibility.unwrap_or(Visibility::Way), name, entry, at)?;
+        let node = visible_node(
+            view,
+            look.now_ms,
+            visibility.unwrap_or(Visibility::Way),
+            name,
+            entry,
+            at,
+        )?;
         Ok(v1::Node {
             arrived: arrival.arrived.0,
             renamed: arrival.renamed.0,
@@ -106,7 +112,7 @@ pub(super) async fn list(
 ) -> Result<BoxStream<v1::ListPage>, Failure> {
     let (target, at) = (target_from_proto(request.target)?, moment_from_proto(request.at));
     backend.neighbours.raft_node.await_read(call).await?;
-    let (reader, since_ms) = (call.reader(), backend.settings.member_since_ms);
+    let (reader, since_ms) = (call.reader(&backend.clock), backend.settings.member_since_ms);
     let asked = (reader.clone(), target.clone());
     let find = move |view: &StateView<'_>| {
         let directory = directory_at(view, &asked.0, &asked.1, at)?.inode;
@@ -144,7 +150,7 @@ pub(super) async fn list(
                 next = Some(name);
                 break;
             } else if let Some(visibility) = visible.visibility(&name, entry.is_directory()) {
-                let node = visible_node(view, visibility, name, entry, at)?;
+                let node = visible_node(view, look.now_ms, visibility, name, entry, at)?;
                 bytes += node.encoded_len();
                 nodes.push(node);
             }
@@ -239,12 +245,13 @@ pub(super) fn directory_at(
 /// leads to a path that the caller may read, only its name, inode, kind, mode and owner are shown.
 fn visible_node(
     view: &StateView<'_>,
+    now_ms: i64,
     visibility: Visibility,
     name: String,
     entry: Entry,
     at: Stamp,
 ) -> Result<v1::Node, StorageError> {
-    let node = node(view, name, entry, at)?;
+    let node = node(view, now_ms, name, entry, at)?;
     Ok(match visibility {
         Visibility::Whole => node,
         Visibility::Way => v1::Node {
@@ -260,9 +267,10 @@ fn visible_node(
 }
 
 /// Converts an entry into the `Node` that clients receive. A directory's totals and rules, such as its quota, are
-/// included only when the present is read.
+/// included only when the present is read. `now_ms` is the cluster's time, from which a default retention is counted.
 pub(super) fn node(
     view: &StateView<'_>,
+    now_ms: i64,
     name: String,
     entry: Entry,
     at: Stamp,
@@ -289,7 +297,7 @@ pub(super) fn node(
         has_version_id: entry.origin.has_id,
         access: entry.attributes.access,
         object_lock: object_lock_to_proto(match entry.origin.lock {
-            lock if lock.is_default => lock.at(now(view, unix_ms())?),
+            lock if lock.is_default => lock.at(now(view, now_ms)?),
             lock => lock,
         }),
         ..v1::Node::default()

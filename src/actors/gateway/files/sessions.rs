@@ -20,7 +20,6 @@ use crate::gateway::backend::Backend;
 use crate::gateway::call::Call;
 use crate::gateway::status::Failure;
 use crate::scheduler::messages::SessionRenewed;
-use crate::unix_ms;
 
 /// How long the leader holds a mount's request to renew its session open, as a long poll for the next lease recall.
 const POLL: Duration = Duration::from_millis(500);
@@ -82,7 +81,7 @@ pub(super) async fn renew(
         let state = &backend.scanner.state;
         state.read(|view| {
             Ok((
-                sessions::check(view, session, subject, unix_ms())?,
+                sessions::check(view, session, subject, backend.clock.unix_ms())?,
                 view.counters()?.last_stamp,
             ))
         })
@@ -118,7 +117,7 @@ pub(super) async fn renew(
         stamp: last_stamp.0,
         holder_has_ended,
         leases: renew_leases(backend, call, session, request.waits).await?,
-        time_ms: unix_ms(),
+        time_ms: backend.clock.unix_ms(),
         max_file_size: backend.settings.max_file_size,
         plan: Some(v1::AllocationPlan {
             block_size: backend.settings.block_size,
@@ -154,7 +153,7 @@ async fn await_turn(
     );
     let by = || table::By {
         session: session.0,
-        now_ms: unix_ms(),
+        now_ms: backend.clock.unix_ms(),
     };
     while Instant::now() < until
         && state.read(|view| sessions::awaits_turn(view, &call.requester.subject, by(), turn))?

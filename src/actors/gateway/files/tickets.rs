@@ -34,7 +34,7 @@ pub(super) async fn renew_ticket(
     backend.neighbours.raft_node.await_read(call).await?;
     let file = block.file.clone();
     let file = file.map(|file| target_from_proto(Some(file))).transpose()?;
-    let (office, reader) = (backend.settings.tickets.clone(), call.reader());
+    let (office, reader) = (backend.settings.tickets.clone(), call.reader(&backend.clock));
     let (id, size) = (block.id, block.size);
     let renewed = backend.scanner.scan(call, move |view| {
         renewed(view, &office, &reader, &block, file.as_ref())

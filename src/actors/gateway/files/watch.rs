@@ -50,7 +50,7 @@ pub(super) async fn watch(
 ) -> Result<BoxStream<v1::WatchPage>, Failure> {
     let target = target_from_proto(request.target)?;
     backend.neighbours.raft_node.await_read(call).await?;
-    let reader = call.reader();
+    let reader = call.reader(&backend.clock);
     let wants_all_changes = call.wants_all_changes();
     let find = move |view: &StateView<'_>| {
         let watched = Watched {
@@ -183,6 +183,7 @@ impl Watched {
         let (mut paths, mut bytes) = (Vec::new(), 0);
         let (mut seen, mut directories) = (HashSet::new(), HashMap::new());
         let work = view.budget().work;
+        let now_ms = self.reader.clock.unix_ms();
         let deleted_trees: HashSet<_> = changed
             .iter()
             .flat_map(|entry| &entry.deleted_trees)
@@ -219,7 +220,7 @@ impl Watched {
                     || entry.as_ref().map_or(Ok(false), |entry| {
                         follows_directory(view, *parent, name, entry, position.after)
                     })?;
-                let node = entry.map(|entry| node(view, name.clone(), entry, Stamp::PRESENT));
+                let node = entry.map(|entry| node(view, now_ms, name.clone(), entry, Stamp::PRESENT));
                 let path = v1::ChangedPath {
                     path,
                     node: node.transpose()?,

@@ -35,7 +35,7 @@ pub(super) async fn locate_blocks(
     }
     backend.neighbours.raft_node.await_read(call).await?;
     let (office, writer) = (backend.settings.tickets.clone(), call.requester.subject.clone());
-    let reader = call.reader();
+    let reader = call.reader(&backend.clock);
     let locate = move |view: &StateView<'_>| {
         if request.to_write {
             reader

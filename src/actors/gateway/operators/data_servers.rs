@@ -22,7 +22,6 @@ use crate::gateway::backend::Backend;
 use crate::gateway::call::Call;
 use crate::gateway::status::Failure;
 use crate::scheduler::messages::UpkeepStatus;
-use crate::unix_ms;
 
 /// The longest maintenance, in milliseconds: one day. If an operator forgets to end a maintenance, blocks lack replicas
 /// for at most this long.
@@ -99,7 +98,7 @@ async fn decide(
         Change::Drain(_) | Change::MaintenanceMs(0) => server.mode,
         Change::MaintenanceMs(ms) => {
             check_maintenance(server, ms)?;
-            let until_ms = unix_ms().saturating_add_unsigned(ms);
+            let until_ms = backend.clock.unix_ms().saturating_add_unsigned(ms);
             ServerMode::Maintenance { until_ms }
         }
         Change::Forget(with_blocks) => {

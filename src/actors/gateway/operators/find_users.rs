@@ -54,7 +54,7 @@ pub(super) async fn find_users(
         );
     }
     backend.neighbours.raft_node.await_read(call).await?;
-    let reader = call.reader();
+    let reader = call.reader(&backend.clock);
     let secrets = backend.settings.security.secrets.clone();
     let read = move |view: &StateView<'_>| {
         let access = reader.look(view)?.access;

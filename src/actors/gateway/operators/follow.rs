@@ -22,7 +22,7 @@ use super::read_state::{RecordSender, capture, new_name, stream_of, stream_whole
 use crate::gateway::backend::Backend;
 use crate::gateway::call::Call;
 use crate::gateway::status::Failure;
-use crate::unix_ms;
+use crate::surveyor::messages::FollowerReported;
 
 const FORGOTTEN: &str = "this MetaServer does not know the changes since that state";
 
@@ -102,8 +102,12 @@ pub(super) async fn follow_state(
         })])
         .boxed());
     }
-    let (view, mut summary) =
-        capture(backend, &own, Hold::new(new_name(), copier_of(call)).to_string()).await?;
+    let (view, mut summary) = capture(
+        backend,
+        &own,
+        Hold::new(new_name(backend), copier_of(call)).to_string(),
+    )
+    .await?;
     summary.whole_hash = summary.hash.clone();
     let Some(before) = before else {
         return Ok(stream_whole(backend, view, summary, request.key_id, true));
@@ -143,10 +147,17 @@ pub(super) async fn report_follower(
     let state = &backend.scanner.state;
     state.journal().keep();
     let has_right = state.read(|view| is_follower(view, user_of(call)))?;
+    let reported = FollowerReported {
+        user: user_of(call).to_owned(),
+        has_right,
+        behind_ms: report.behind_ms,
+        problem: report.problem,
+    };
     backend
         .neighbours
-        .followers
-        .record(user_of(call), has_right, &report);
+        .surveyor
+        .report_follower(call, reported)
+        .await?;
     if let Some(named) = Hold::parse(&report.snapshot).filter(|_| backend.leadership.current().is_leader()) {
         let own = Call::within(call.deadline);
         for (hold, at) in holds_of(backend, call)?
@@ -154,7 +165,7 @@ pub(super) async fn report_follower(
             .filter(|(hold, _)| hold.backup() == named.backup())
         {
             if report.is_copying {
-                let Some(later) = hold.renewed(unix_ms()) else {
+                let Some(later) = hold.renewed(backend.clock.unix_ms()) else {
                     continue;
                 };
                 let renew = ClientOp::CreateSnapshot {

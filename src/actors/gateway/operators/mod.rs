@@ -5,7 +5,6 @@
 //! manages users and their access keys.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use minfs_proto::admin::admin_service_server::AdminService;
 use minfs_proto::admin::{
@@ -32,6 +31,7 @@ use super::status::Failure;
 use crate::auditor::messages::Verification;
 use crate::raft_node::membership::requests::MemberRequest;
 use crate::raft_node::messages::{MemberStatus, Role};
+use crate::surveyor::messages::{ConditionReported, SiteReports};
 
 mod backups;
 mod block_sizes;
@@ -69,12 +69,7 @@ impl AdminService for OperatorService {
         &self,
         request: Request<admin::ReportConditionRequest>,
     ) -> Result<Response<admin::ReportConditionResponse>, Status> {
-        let (call, report) = self.0.accept(request);
-        let condition = report.condition.unwrap_or_default();
-        self.0
-            .conditions
-            .record(report.reporter, condition, Instant::now());
-        self.0.respond(&call, Ok(admin::ReportConditionResponse {}))
+        self.0.dispatch(request, report_condition).await
     }
 
     async fn get_metrics(
@@ -369,17 +364,33 @@ async fn verify_state(backend: &Backend, call: &Call, begin: bool) -> Result<Ver
     })
 }
 
+async fn report_condition(
+    backend: &Backend,
+    call: &Call,
+    request: admin::ReportConditionRequest,
+) -> Result<admin::ReportConditionResponse, Failure> {
+    let report = ConditionReported {
+        reporter: request.reporter,
+        condition: request.condition.unwrap_or_default(),
+    };
+    backend.neighbours.surveyor.report_condition(call, report).await?;
+    Ok(admin::ReportConditionResponse {})
+}
+
 async fn node_status(backend: &Backend, call: &Call) -> Result<GetNodeStatusResponse, Failure> {
     let status = backend.neighbours.raft_node.status(call).await?;
     let raft = status.raft;
     let state = &backend.scanner.state;
     let root = state.read(|view| view.directory(InodeId::ROOT))?;
     let old = backend.settings.security.old_clients.clone().unwrap_or_default();
-    let mut condition = backend.conditions.all(Instant::now());
+    let SiteReports {
+        mut condition,
+        followers,
+    } = backend.neighbours.surveyor.site_reports(call).await?;
     condition.problems.extend(backend.settings.at_rest.problems());
     let if_backups = |id: u32| backend.settings.backup_to.as_ref().map_or(0, |_| id);
     Ok(GetNodeStatusResponse {
-        followers: backend.neighbours.followers.all(state)?,
+        followers,
         uid: if_backups(rustix::process::geteuid().as_raw()),
         gid: if_backups(rustix::process::getegid().as_raw()),
         condition: Some(condition).filter(|it| *it != admin::Condition::default()),

@@ -36,7 +36,7 @@ pub(super) async fn set_past_replicas(
     let replicas = request.replicas;
     check_factor(replicas, &request.path)?;
     backend.neighbours.raft_node.await_read(call).await?;
-    let (reader, until) = (call.reader(), call.deadline.halfway());
+    let (reader, until) = (call.reader(&backend.clock), call.deadline.halfway());
     let scan = backend
         .scanner
         .scan_large(call, move |view| page(view, &reader, &request, until));

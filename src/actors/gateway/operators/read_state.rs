@@ -3,7 +3,7 @@
 //! The handler creates a snapshot, and sends the state as it was immediately after that snapshot's log entry. So the
 //! snapshot protects exactly the blocks that the files in the sent state use.
 
-use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
@@ -29,7 +29,6 @@ use crate::gateway::backend::Backend;
 use crate::gateway::call::Call;
 use crate::gateway::status::Failure;
 use crate::raft_node::messages::NodeStatus;
-use crate::unix_ms;
 
 /// The approximate size of the records in one message of the stream, in bytes.
 const PIECE_BYTES: usize = 256 << 10;
@@ -59,7 +58,7 @@ pub(super) async fn read_state(
         let why = format!("the copier must have at most {MAX_COPIER} letters, digits and points");
         return Err(Refusal::invalid_argument(why).into());
     }
-    let (backup, with_content) = (new_name(), !copier.is_empty());
+    let (backup, with_content) = (new_name(backend), !copier.is_empty());
     let name = match with_content {
         true => Hold::new(backup, copier).to_string(),
         false => backup,
@@ -156,10 +155,9 @@ pub(super) fn stream_of(
 
 /// Returns a name for a new backup, based on the current time. Backups that start in the same millisecond get different
 /// names, or they would share their objects.
-pub(super) fn new_name() -> String {
-    static LAST_MS: AtomicI64 = AtomicI64::new(0);
+pub(super) fn new_name(backend: &Backend) -> String {
     // If the clock was set back by more than a second, use the clock again instead of counting up from the last name.
-    let now = unix_ms();
+    let now = backend.clock.unix_ms();
     let next = |last: i64| {
         if (now..now + 1000).contains(&last) {
             last + 1
@@ -167,7 +165,9 @@ pub(super) fn new_name() -> String {
             now
         }
     };
-    let (Ok(last) | Err(last)) = LAST_MS.try_update(Relaxed, Relaxed, |last| Some(next(last)));
+    let (Ok(last) | Err(last)) = backend
+        .last_backup_ms
+        .try_update(Relaxed, Relaxed, |last| Some(next(last)));
     minfs_backup::name_at(next(last))
 }
 

@@ -26,7 +26,6 @@ use crate::gateway::backend::Backend;
 use crate::gateway::call::Call;
 use crate::gateway::guard::owner_of;
 use crate::gateway::status::Failure;
-use crate::unix_ms;
 
 const DAY: u64 = 24 * 3600;
 
@@ -86,7 +85,7 @@ pub(super) async fn sign_in(
     } = backend
         .scanner
         .state
-        .read(|view| judge(view, secrets, &mut token, &request))??;
+        .read(|view| judge(view, backend.clock.unix_ms(), secrets, &mut token, &request))??;
     let mut command = RecordToken {
         token: Some(token),
         sign_in: sign_in.as_ref().ok().cloned(),
@@ -142,11 +141,12 @@ fn check_token(token: &VerifiedToken) -> Result<(), Refusal> {
 
 fn judge(
     view: &StateView<'_>,
+    now_ms: i64,
     secrets: &Secrets,
     token: &mut VerifiedToken,
     request: &SignInRequest,
 ) -> Result<Result<Judgment, Refusal>, StorageError> {
-    let now = sign_ins::seconds(unix_ms());
+    let now = sign_ins::seconds(now_ms);
     let rules = view.sign_on_rules(RuleSet::Current)?.unwrap_or_default();
     let Some(provider) = rules
         .of_issuer(&token.issuer)

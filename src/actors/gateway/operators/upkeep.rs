@@ -26,13 +26,11 @@ use crate::data_servers::messages::DataServerReport;
 use crate::data_servers::messages::DiscardReplica;
 use crate::gateway::backend::Backend;
 use crate::gateway::call::Call;
-use crate::gateway::neighbours::ask;
 use crate::gateway::status::Failure;
 use crate::scheduler::messages::GcSummary;
 use crate::sealer::seal_op;
 use crate::sealer::search::may_be_sealed;
-use crate::surveyor::GetTolerance;
-use crate::unix_ms;
+use crate::surveyor::messages::GetTolerance;
 
 /// Returns the repairs and deletions in progress, and the results of the scheduler's latest passes.
 pub(super) async fn get_upkeep(backend: &Backend, call: &Call) -> Result<GetUpkeepResponse, Failure> {
@@ -42,7 +40,8 @@ pub(super) async fn get_upkeep(backend: &Backend, call: &Call) -> Result<GetUpke
     let status = backend.neighbours.scheduler.status(call).await?;
     let garbage_runs = backend.scanner.state.read(|view| view.garbage_len())?;
 
-    let (now, now_ms) = (Instant::now(), unix_ms());
+    let now = Instant::now();
+    let now_ms = backend.clock.unix_ms();
     let ms_since = |then: Instant| now.saturating_duration_since(then).as_millis() as u64;
     let unrecorded = |report: &DataServerReport| {
         let seen = status
@@ -107,20 +106,9 @@ pub(super) async fn fault_tolerance(
     const PATIENCE: Duration = Duration::from_secs(2);
     backend.confirm_leadership(call).await?;
     let within = PATIENCE.min(call.deadline.halfway().saturating_duration_since(Instant::now()));
-    let question = GetTolerance {
-        afresh: true,
-        within,
-        condition: backend.conditions.all(Instant::now()),
-    };
+    let question = GetTolerance { afresh: true, within };
     Ok(
-        match ask(
-            "the surveyor",
-            &backend.neighbours.surveyor,
-            question,
-            &call.deadline,
-        )
-        .await?
-        {
+        match backend.neighbours.surveyor.tolerance(call, question).await? {
             Some((found, age)) => GetFaultToleranceResponse {
                 known: true,
                 zones: found.zones as u32,

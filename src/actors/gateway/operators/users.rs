@@ -55,7 +55,7 @@ async fn record_former_person(backend: &Backend, call: &Call, name: String) -> R
         return Ok(());
     };
     backend.neighbours.raft_node.await_read(call).await?;
-    let reader = call.reader();
+    let reader = call.reader(&backend.clock);
     let find = move |view: &StateView<'_>| {
         let is_known = view.user(&name)?.is_some() || !people::named(view, &name)?.is_empty();
         if is_known
@@ -140,7 +140,10 @@ pub(super) async fn get_key(
     let user = holder.ok_or_else(unknown)?.name;
     let (secret, key) = backend.secret_of(&user, &request.id)?.ok_or_else(unknown)?;
     if !is_membership_key(&key.id) {
-        backend.neighbours.key_uses.note(&user, &key);
+        backend
+            .neighbours
+            .key_uses
+            .note(&user, &key, backend.clock.unix_ms());
     }
     Ok(GetKeyResponse { user, secret })
 }

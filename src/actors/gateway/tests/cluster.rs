@@ -54,6 +54,51 @@ async fn get_leader_names_the_leader_that_is_known() {
 }
 
 #[actix::test]
+async fn reports_about_the_site_go_to_the_surveyor_and_the_status_shows_its_answer() {
+    use minfs_proto::admin;
+
+    let rig = Rig::leading().await;
+    let condition = admin::Condition {
+        problems: vec!["a disk hangs".to_owned()],
+        ..Default::default()
+    };
+    let report = admin::ReportConditionRequest {
+        reporter: 7,
+        condition: Some(condition.clone()),
+    };
+    rig.admin().report_condition(report).await.unwrap();
+    let expected = ConditionReported {
+        reporter: 7,
+        condition: condition.clone(),
+    };
+    assert_eq!(rig.with(|it, _| it.conditions.clone()).await, [expected]);
+
+    let report = admin::ReportFollowerRequest {
+        behind_ms: Some(9),
+        problem: "the disk is full".to_owned(),
+        ..Default::default()
+    };
+    rig.admin().report_follower(report).await.unwrap();
+    let [reported] = rig.with(|it, _| it.followers.clone()).await.try_into().unwrap();
+    assert_eq!(reported.behind_ms, Some(9));
+    assert_eq!(reported.problem, "the disk is full");
+
+    let followers = vec![admin::Follower {
+        user: "standby".to_owned(),
+        ..Default::default()
+    }];
+    let site = SiteReports {
+        condition: condition.clone(),
+        followers: followers.clone(),
+    };
+    rig.with(|it, _| it.site = site).await;
+    let status = rig.admin().get_node_status(GetNodeStatusRequest {}).await;
+    let status = status.unwrap().into_inner();
+    assert_eq!(status.condition, Some(condition));
+    assert_eq!(status.followers, followers);
+}
+
+#[actix::test]
 async fn get_leader_waits_for_the_next_leader() {
     let rig = Rig::start("meta-1", |_| {}).await;
     rig.tell(news(3, Role::Follower, Some(leader("meta-9", "localhost:9099"))))

@@ -21,7 +21,7 @@ use minfs_state::domain::tables::ReadTables;
 use minfs_state::encoding::digest;
 use minfs_state::space::SpaceStatus;
 use minfs_state::storage::testing::{command_at, log_record, register_server, storage_options};
-use minfs_state::storage::{StateReader, Storage};
+use minfs_state::storage::{StateReader, Storage, StorageError};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tonic::transport::{Channel, Endpoint};
@@ -29,7 +29,7 @@ use tonic::{Code, Response, Status};
 
 use super::{
     AuditorClient, GatewayActor, GatewayNeighbours, GatewaySettings, MembershipClient, RaftNodeClient,
-    RegistryClient, SchedulerClient, StoreClient, count_calls, start,
+    RegistryClient, SchedulerClient, StoreClient, SurveyorClient, count_calls, start,
 };
 use crate::auditor::messages::{VerifyState, VerifyStatus};
 use crate::data_servers::messages::{
@@ -44,7 +44,9 @@ use crate::scheduler::messages::{
     AllowMassDelete, GetUpkeepStatus, LockWanted, SessionRenewed, UpkeepStatus,
 };
 use crate::store::CopyAtSnapshot;
-use crate::surveyor::GetTolerance;
+use crate::surveyor::messages::{
+    ConditionReported, FollowerReported, GetSiteReports, GetTolerance, SiteReports,
+};
 
 mod bounds;
 mod checks;
@@ -80,7 +82,7 @@ enum Script<T> {
     Hold(Arc<Semaphore>),
 }
 
-/// Takes the place of the Raft node, the DataServer registry, the scheduler and the auditor.
+/// Takes the place of the Raft node, the DataServer registry, the scheduler, the surveyor and the auditor.
 struct Neighbour {
     storage: Storage,
     applied: u64,
@@ -94,6 +96,9 @@ struct Neighbour {
     waits_for_leader: Vec<Duration>,
     beats: Vec<HeartbeatReceived>,
     left: Vec<DataServerLeft>,
+    conditions: Vec<ConditionReported>,
+    followers: Vec<FollowerReported>,
+    site: SiteReports,
     reports: Vec<DataServerReport>,
     conflicts: Vec<String>,
     /// The generation of the reports; 0 when this node does not lead any more.
@@ -131,6 +136,9 @@ impl Neighbour {
             waits_for_leader: Vec::new(),
             beats: Vec::new(),
             left: Vec::new(),
+            conditions: Vec::new(),
+            followers: Vec::new(),
+            site: SiteReports::default(),
             reports: Vec::new(),
             conflicts: Vec::new(),
             generation: 1,
@@ -342,6 +350,30 @@ impl Handler<GetTolerance> for Neighbour {
     }
 }
 
+impl Handler<ConditionReported> for Neighbour {
+    type Result = ();
+
+    fn handle(&mut self, report: ConditionReported, _: &mut Self::Context) {
+        self.conditions.push(report);
+    }
+}
+
+impl Handler<FollowerReported> for Neighbour {
+    type Result = ();
+
+    fn handle(&mut self, report: FollowerReported, _: &mut Self::Context) {
+        self.followers.push(report);
+    }
+}
+
+impl Handler<GetSiteReports> for Neighbour {
+    type Result = Result<SiteReports, StorageError>;
+
+    fn handle(&mut self, _: GetSiteReports, _: &mut Self::Context) -> Self::Result {
+        Ok(self.site.clone())
+    }
+}
+
 impl Handler<GetOrders> for Neighbour {
     type Result = MessageResult<GetOrders>;
 
@@ -527,7 +559,7 @@ fn neighbours(
 ) -> GatewayNeighbours {
     GatewayNeighbours {
         key_uses: Default::default(),
-        followers: Default::default(),
+        clock: Default::default(),
         leadership,
         members: watch::Sender::default().subscribe(),
         membership: MembershipClient::new(mpsc::channel(1).0),
@@ -536,7 +568,7 @@ fn neighbours(
         registry: RegistryClient::new(neighbour),
         scheduler: SchedulerClient::new(neighbour),
         auditor: AuditorClient::new(neighbour),
-        surveyor: neighbour.clone().recipient(),
+        surveyor: SurveyorClient::new(neighbour),
         monitor: Arc::new(NoMetrics),
     }
 }

@@ -125,7 +125,13 @@ impl Harness {
             remove: remove.recipient(),
         };
         let space = watch::Sender::new(SpaceStatus::with(u64::MAX, 0));
-        let actor = SchedulerActor::new(settings, state.reader(), space.subscribe(), neighbours);
+        let actor = SchedulerActor::new(
+            settings,
+            state.reader(),
+            Clock::default(),
+            space.subscribe(),
+            neighbours,
+        );
         Harness {
             state,
             raft,

@@ -242,7 +242,7 @@ async fn the_past_expires_when_leaders_have_served_for_the_whole_time_since() {
 
 #[actix::test]
 async fn the_snapshot_of_an_old_backup_or_of_a_crashed_copy_is_deleted_and_no_other() {
-    let running = format!("copying-{}-7", crate::unix_ms());
+    let running = format!("copying-{}-7", minfs_raft::clock::own_ms());
     for left in [minfs_backup::name_at(1_000), "copying-1700000000000-7".to_owned()] {
         let mut harness = Harness::leading(keeping(LONG), 0).await;
         for name in ["backup", "copying-0001-01", &running, &left] {
@@ -258,14 +258,17 @@ async fn the_snapshot_of_an_old_backup_or_of_a_crashed_copy_is_deleted_and_no_ot
             assert_eq!(harness.proposed().await, Vec::from_iter(delete));
         }
     }
-    assert!(!minfs_client::tree::is_abandoned(&running, crate::unix_ms()));
+    assert!(!minfs_client::tree::is_abandoned(
+        &running,
+        minfs_raft::clock::own_ms()
+    ));
 }
 
 #[actix::test]
 async fn the_snapshot_of_a_copy_outlasts_the_past_and_goes_when_nobody_renews_it() {
     let mut harness = Harness::leading(keeping(LONG), 0).await;
     let hold = |ms| minfs_backup::Hold::new(minfs_backup::name_at(ms), "a".to_owned()).to_string();
-    for name in [hold(crate::unix_ms()), hold(1_000)] {
+    for name in [hold(minfs_raft::clock::own_ms()), hold(1_000)] {
         let at = Stamp::PRESENT;
         harness.state.apply(snapshot_of(&name, at)).unwrap();
     }

@@ -1,5 +1,6 @@
 //! Tests for which files a rewrite is ordered, and how often.
 
+use minfs_raft::clock::own_ms;
 use minfs_state::domain::command::Outcome;
 use minfs_state::storage::testing::{join, plan_of};
 
@@ -47,7 +48,7 @@ impl Leader {
     /// Returns the path to rewrite, if any, for a heartbeat that arrives `seconds` after the start.
     fn order_at(&mut self, seconds: u64) -> Option<String> {
         let now = self.start + Duration::from_secs(seconds);
-        let next = |state: &StateView<'_>| self.rewrites.next(state, &self.stock, ServerId(1), now);
+        let next = |state: &StateView<'_>| self.rewrites.next(state, &self.stock, ServerId(1), now, own_ms());
         self.state.reader().read(next).unwrap()
     }
 }
