@@ -6,6 +6,7 @@ use minfs_client::testing::{Cluster, Server};
 use minfs_client::{Options, Source};
 use minfs_state::domain::command::{ClientOp, Op};
 use minfs_state::domain::formats::FORMAT;
+use minfs_state::domain::state::Checksums;
 use minfs_state::storage::testing::plan_of;
 
 use super::*;
@@ -35,7 +36,10 @@ impl Harness {
         let put = ClientOp::Put {
             target: target("/file"),
             content: CONTENT.into(),
-            checksums: Default::default(),
+            checksums: Checksums {
+                md5: String::new(),
+                crc32c: Some(crc32c::crc32c(CONTENT.as_bytes())),
+            },
             attributes: Default::default(),
             condition: Default::default(),
             plan: Some(plan_of(100, 2, &[1, 2])),
