@@ -1,7 +1,6 @@
 //! Provides the latest reports of the DataServers to the scheduler and to operators.
 
 use std::ops::Range;
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use actix::{Context, Handler, MessageResult};
@@ -136,7 +135,7 @@ impl DataServersActor {
             is_recording: !self.assembler_changes.is_empty() || !self.encryption_changes.is_empty(),
             generation: self.generation,
             written_replicas: Some(self.settings.replicas.wanted as usize),
-            refused_for_space: self.contacts.borrow().refused_for_space.load(Ordering::Relaxed),
+            refused_for_space: self.refusals.borrow().in_term(view.term()),
             servers,
             conflicts: view.conflicts.current(now, self.settings.heartbeat_timeout),
         })
