@@ -50,7 +50,8 @@ fn pem(data: &[u8]) {
         let written: String = blocks.iter().map(Block::to_pem).collect();
         assert!(pem::parse(written.as_bytes(), content).as_ref() == Ok(&blocks));
         if matches!(content, PemKind::Certificates | PemKind::Lists) && !data.contains(&b'#') {
-            assert!(data.windows(6).filter(|six| six == b"-BEGIN").count() <= blocks.len());
+            let is_begin = |part: &&[u8]| matches!(*part, b"-BEGIN CERT" | b"-BEGIN X509");
+            assert!(data.windows(11).filter(is_begin).count() <= blocks.len());
         }
     }
 }

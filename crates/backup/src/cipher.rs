@@ -330,7 +330,16 @@ pub(crate) mod tests {
         ] {
             assert_eq!(&*key(saved).unwrap().passphrase, "blå".as_bytes());
         }
-        assert_eq!(&*key(b"\x80\r\x81\n").unwrap().passphrase, b"\x80\r\x81\n");
+        for binary in [
+            &b"\x80\r\x81\n"[..],
+            b"a\x01\n",
+            b"\xff\xfeodd",
+            b"\xff\xfe\x00\xd8a\x00",
+            b"\xff\xfea\x00\xfe\xff",
+            b"\xff\xfe------",
+        ] {
+            assert_eq!(&*key(binary).unwrap().passphrase, binary);
+        }
         assert!(key(b"\n").is_err() && Key::read(Path::new("/dev/zero")).is_err());
     }
 }

@@ -40,6 +40,7 @@ fn every_spelling_gives_both_blocks() {
             both.replace('\n', " "),
             both.replace('\n', " \n\n\t\u{a0}"),
             format!("  {a}{b}"),
+            format!("{a}# {}\n{} # end", a.replace('\n', "\n# "), b.trim_end()),
             format!("# first\n{a}\n# second\n{b}# end"),
             format!("{DESCRIBED_LIST}{a}issuer=CN = b\n{DESCRIBED_LIST}{b}"),
         ];
@@ -64,41 +65,30 @@ fn what_is_not_understood_is_refused() {
         for (file, why) in [
             (String::new(), "has no "),
             (format!("{BOM}\n# nothing\n"), "has no "),
-            (
-                format!("{}{b}", lines[..3].concat()),
-                "line 4: the block that begins in line 1 is incomplete",
-            ),
-            (
-                format!("{}{b}", lines[1..].concat()),
-                "line 1: this is a part of a block",
-            ),
-            (
-                format!("{}{b}", lines[1..4].concat()),
-                "line 1: this is a part of a block",
-            ),
+            (format!("{}{b}", lines[..3].concat()), "is incomplete"),
+            (format!("{}{b}", lines[1..].concat()), "first line is missing"),
+            (format!("{}{b}", lines[1..4].concat()), "first line is missing"),
             (format!("{}{b}", a.replacen(lines[2], "", 1)), "is incomplete"),
-            (
-                format!("{b}{}", lines[..3].concat()),
-                "line 8: this block has no end",
-            ),
-            (format!("#{a}{b}"), "line 2: this is a part of a block"),
-            (format!("x{a}{b}"), "line 1: this is a part of a block"),
-            (format!("{}{b}", a.replace("-----", "—")), "line "),
+            (format!("{b}{}", lines[..3].concat()), "at its end"),
+            (format!("#{a}{b}"), "first line is missing"),
+            (format!("{}{b}", &a[1..]), "first line is missing"),
+            (lines[..3].concat(), "in a complete PEM block"),
+            (format!("{}{b}", a.replace("-----", "—")), "first line is missing"),
             (
                 format!("{}{b}", a.replace(label, "PKCS7")),
-                "line 1: a block \"PKCS7\" is no ",
+                "a block \"PKCS7\" is no ",
             ),
             (
                 format!("{a}{}", block(KEYS[0], 1).to_pem()),
-                "line 8: a block \"PRIVATE KEY\"",
+                "a block \"PRIVATE KEY\"",
             ),
-            (format!("{a}{DESCRIBED_LIST}"), "line 8: no block follows"),
+            (format!("{a}{DESCRIBED_LIST}"), "at its end"),
         ] {
             let said = refusal(&file, content);
             assert!(said.contains(why), "{said}: {file}");
         }
         let (der, little) = (block(label, 1).der, utf16(&a, u16::to_le_bytes));
-        assert!(refusal(&der, content).contains("format DER"));
+        assert!(refusal(&der, content).contains("from DER"));
         for parts in [
             [a.as_bytes(), &der],
             [a.as_bytes(), &little],
@@ -116,14 +106,10 @@ fn what_is_not_understood_is_refused() {
 }
 
 #[test]
-fn certificates_may_have_any_text_before_them_and_lists_only_their_description() {
+fn a_block_may_have_any_text_before_it() {
     let title = format!("Example Root\n{}\nsubject=CN = a\n", "=".repeat(70));
-    let file = title.clone() + &block(CERTIFICATE, 1).to_pem();
+    let file = title + &block(CERTIFICATE, 1).to_pem();
     assert!(parse(file.as_bytes(), PemKind::Certificates) == Ok(vec![block(CERTIFICATE, 1)]));
-    for text in [title, DESCRIBED_LIST.repeat(2)] {
-        let said = refusal(text + &block(LIST, 1).to_pem(), PemKind::Lists);
-        assert!(said.contains("belongs to no revocation list"), "{said}");
-    }
 }
 
 #[test]
