@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use minfs_input::text_file;
-use reqwest::{Client, Url, redirect};
+use reqwest::{Client, ClientBuilder, Url, redirect};
 
 /// Parses an HTTP or HTTPS URL.
 ///
@@ -56,14 +56,19 @@ impl Http {
     }
 }
 
-fn client(url: &Url, ca_file: Option<&Path>, timeout: Duration) -> Result<Client, String> {
+/// Prepares an HTTP client that follows no redirects. Each request may take up to `timeout`.
+pub fn builder(timeout: Duration) -> ClientBuilder {
     // Use ring as the crypto provider, because the alternative, aws-lc, takes minutes to compile.
     #[expect(deprecated)]
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let mut builder = Client::builder()
+    Client::builder()
         .redirect(redirect::Policy::none())
         .user_agent(concat!("MinFS/", env!("CARGO_PKG_VERSION")))
-        .timeout(timeout);
+        .timeout(timeout)
+}
+
+fn client(url: &Url, ca_file: Option<&Path>, timeout: Duration) -> Result<Client, String> {
+    let mut builder = builder(timeout);
     if let Some(file) = ca_file {
         let failed = |why: &dyn std::fmt::Display| format!("{}: {why}", file.display());
         let text = text_file::read(file).map_err(|why| failed(&why))?;

@@ -6,6 +6,7 @@ use clap::Args;
 use minfs_daemon::addresses::{self, Typed, parse_listen, parse_server};
 use minfs_daemon::monitoring::PORT_OFFSET;
 use minfs_proto::address::HostPort;
+use reqwest::header::HeaderMap;
 use serde_json::json;
 
 use crate::shared::endpoint::{WITHIN, get};
@@ -27,13 +28,14 @@ pub(crate) struct Ready {
 impl Ready {
     pub(crate) async fn run(&self, out: &mut Output, limit: Option<Duration>) -> Result<Exit, Failure> {
         let address = self.address().map_err(Failure::Usage)?;
-        let why = match get(&address, &address, "/ready", "", limit.unwrap_or(WITHIN)).await {
+        let url = format!("http://{address}/ready");
+        let why = match get(&url, HeaderMap::new(), limit.unwrap_or(WITHIN)).await {
             Ok((200, _)) => None,
             Ok((503, why)) => Some(why.trim().trim_start_matches("not ready: ").to_owned()),
             Ok((status, _)) => Some(format!(
                 "this is no monitoring port: it answers with status {status}"
             )),
-            Err(error) => Some(error.to_string()),
+            Err(why) => Some(why),
         };
         match (out.json(), &why) {
             (true, _) => out.document(&json!({"address": address, "ready": why.is_none(), "why": why})),

@@ -10,6 +10,7 @@ use minfs_client::{Client, Error};
 use minfs_daemon::addresses;
 use minfs_s3::keys::{AccessKey, MINIO_VARIABLES, VARIABLES};
 use minfs_s3::presign::{Link, MAX_LIFETIME};
+use reqwest::header::{HeaderMap, HeaderValue, RANGE};
 use serde_json::json;
 
 use crate::shared::content;
@@ -169,8 +170,16 @@ fn object_of(path: &str, root: &str) -> Result<String, Error> {
 /// Tests the link, and fails if the gateway rejects it. An unreachable gateway causes only a warning, because it may be
 /// reachable from the recipient's network. Returns the URL scheme that the gateway expects.
 async fn check(endpoint: &Endpoint, target: &str, out: &Output) -> Result<&'static str, Failure> {
-    let (address, host) = (&endpoint.address, endpoint.parts().1);
-    match endpoint::get(address, host, target, "Range: bytes=0-0\r\n", endpoint::WITHIN).await {
+    // The HTTP client would resolve `.` and `..` as browsers do, and so ask for another key.
+    let (path, _) = target.split_once('?').unwrap_or((target, ""));
+    if path.split('/').any(|part| matches!(part, "." | "..")) {
+        out.remark("the link was not tried: its key contains `.` or `..`, so it needs `curl --path-as-is`");
+        return Ok("http");
+    }
+    let address = &endpoint.address;
+    let url = format!("http://{address}{target}");
+    let first_byte = HeaderMap::from_iter([(RANGE, HeaderValue::from_static("bytes=0-0"))]);
+    match endpoint::get(&url, first_byte, endpoint::WITHIN).await {
         Ok((status @ (403 | 404), answer)) => {
             let code = answer
                 .split_once("<Code>")

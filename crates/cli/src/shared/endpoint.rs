@@ -1,11 +1,10 @@
-//! Parses the URL of an S3 gateway, and provides a minimal HTTP GET for `minfs share` and `minfs ready`.
+//! Parses the URL of an S3 gateway, and sends the HTTP requests of `minfs share` and `minfs ready`.
 
-use std::io;
 use std::time::Duration;
 
 use minfs_daemon::addresses::{self, Typed, parse_server};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use minfs_daemon::outbound;
+use reqwest::header::HeaderMap;
 
 use super::environment::variable;
 use super::failure::Failure;
@@ -59,32 +58,28 @@ impl Endpoint {
 /// The default time limit for an HTTP request of `minfs share` or `minfs ready`.
 pub(crate) const WITHIN: Duration = Duration::from_secs(5);
 
-/// Sends an HTTP GET without TLS, and returns the status code and the first part of the body. Each line in `headers`
-/// must end with CRLF.
-pub(crate) async fn get(
-    address: &str,
-    host: &str,
-    target: &str,
-    headers: &str,
-    limit: Duration,
-) -> io::Result<(u16, String)> {
-    let asked = async {
-        let mut socket = TcpStream::connect(address).await?;
-        // HTTP/1.0 keeps parsing simple: the server uses no chunked encoding, and closes the connection after the
-        // response.
-        let request = format!("GET {target} HTTP/1.0\r\nHost: {host}\r\n{headers}\r\n");
-        socket.write_all(request.as_bytes()).await?;
-        let mut answer = Vec::new();
-        socket.take(4 << 10).read_to_end(&mut answer).await?;
-        let answer = String::from_utf8_lossy(&answer);
-        let status = answer
-            .strip_prefix("HTTP/1.")
-            .and_then(|rest| rest.get(2..5)?.parse().ok());
-        let status = status.ok_or_else(|| io::Error::other("it does not answer in HTTP"))?;
-        Ok((
-            status,
-            answer.split_once("\r\n\r\n").unwrap_or_default().1.to_owned(),
-        ))
-    };
-    tokio::time::timeout(limit, asked).await?
+/// The rest of a response is not read once this many bytes of its body have arrived.
+const ENOUGH: usize = 4 << 10;
+
+/// Sends an HTTP GET without TLS and without a proxy, and returns the status code and the first part of the body.
+pub(crate) async fn get(url: &str, headers: HeaderMap, limit: Duration) -> Result<(u16, String), String> {
+    // Load no CA certificates, because a container may have none.
+    let builder = outbound::builder(limit).no_proxy().tls_certs_only([]);
+    let client = builder.build().map_err(outbound::cause)?;
+    let mut response = client
+        .get(url)
+        .headers(headers)
+        .send()
+        .await
+        .map_err(outbound::cause)?;
+    let mut body = Vec::new();
+    while body.len() < ENOUGH
+        && let Some(chunk) = response.chunk().await.map_err(outbound::cause)?
+    {
+        body.extend_from_slice(&chunk);
+    }
+    Ok((
+        response.status().as_u16(),
+        String::from_utf8_lossy(&body).into_owned(),
+    ))
 }
