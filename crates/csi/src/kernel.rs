@@ -15,6 +15,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use minfs_daemon::durable::with_path;
+use minfs_daemon::mounts::{self, MountInfo};
 use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags, StatxFlags, open, openat2, statx};
 use rustix::mount::{
     MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_bind, mount_change, mount_remount, unmount,
@@ -29,48 +30,32 @@ const GUARD: &str = "fuse.minfs-guard";
 /// One line of `/proc/self/mountinfo`.
 #[derive(Debug)]
 pub(crate) struct Layer {
-    id: String,
+    id: i32,
     /// The id of the parent mount, on which this mount is stacked.
-    parent: String,
+    parent: i32,
     /// The device number as `MAJOR:MINOR`. All bind mounts of one file system share it.
     pub(crate) device: String,
     /// The path inside the file system that appears at the mount point.
     root: String,
     pub(crate) mount_point: PathBuf,
-    options: String,
+    options: Vec<String>,
     kind: String,
     source: String,
 }
 
 impl Layer {
-    fn parse(line: &str) -> Option<Self> {
-        let fields = Vec::from_iter(line.split(' '));
-        let [
-            id,
-            parent,
-            device,
-            root,
-            mount_point,
-            options,
-            ..,
-            kind,
-            source,
-            _,
-        ] = fields[..]
-        else {
-            return None;
-        };
-        Some(Layer {
-            id: id.to_owned(),
-            parent: parent.to_owned(),
-            device: device.to_owned(),
+    fn new(mount: MountInfo) -> Self {
+        Layer {
+            id: mount.mnt_id,
+            parent: mount.pid,
+            device: mount.majmin,
             // The kernel appends "//deleted" if the bound file or directory has been removed.
-            root: unescaped(root.strip_suffix("//deleted").unwrap_or(root)),
-            mount_point: unescaped(mount_point).into(),
-            options: options.to_owned(),
-            kind: kind.to_owned(),
-            source: unescaped(source),
-        })
+            root: mount.root.trim_end_matches("//deleted").to_owned(),
+            mount_point: mount.mount_point,
+            options: mount.mount_options.into_keys().collect(),
+            kind: mount.fs_type,
+            source: mount.mount_source.unwrap_or_default(),
+        }
     }
 
     pub(crate) fn is_volume(&self) -> bool {
@@ -87,12 +72,12 @@ impl Layer {
     }
 
     pub(crate) fn is_read_only(&self) -> bool {
-        self.options.split(',').any(|option| option == "ro")
+        self.options.iter().any(|option| option == "ro")
     }
 
     /// Returns the flags that a remount must pass again in order to keep them.
     fn kept_flags(&self) -> MountFlags {
-        let flags = self.options.split(',').map(|option| match option {
+        let flags = self.options.iter().map(|option| match option.as_str() {
             "nodev" => MountFlags::NODEV,
             "noexec" => MountFlags::NOEXEC,
             "nosuid" => MountFlags::NOSUID,
@@ -102,23 +87,16 @@ impl Layer {
     }
 }
 
-fn unescaped(listed: &str) -> String {
-    minfs_daemon::mounts::unescaped(listed)
-        .to_string_lossy()
-        .into_owned()
-}
-
 /// A snapshot of the driver's mount table.
 pub(crate) struct Mounts(Vec<Layer>);
 
 impl Mounts {
     pub(crate) fn read() -> io::Result<Self> {
-        let listed = fs::read("/proc/self/mountinfo")?;
-        Ok(Self::parse(&String::from_utf8_lossy(&listed)))
+        mounts::current().map(Self::new)
     }
 
-    fn parse(listed: &str) -> Self {
-        Self(listed.lines().filter_map(Layer::parse).collect())
+    fn new(mounts: Vec<MountInfo>) -> Self {
+        Self(mounts.into_iter().map(Layer::new).collect())
     }
 
     /// Returns the topmost mount at the mount point `path`, which is the mount that programs see there.
@@ -292,12 +270,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().canonicalize().unwrap();
         let at = dir.display();
-        let mounts = Mounts::parse(&format!(
+        let table = format!(
             "12 11 0:6 / {at}/a\\040pod ro,noexec shared:2 master:1 - fuse.minfs minfs:/my\\040files rw\n\
              11 1 0:5 / {at}/a\\040pod ro shared:1 - fuse.minfs-guard minfs-guard ro\n\
              13 1 0:6 /x\\043\\134040//deleted {at}/volume-subpaths/0 rw - fuse.minfs minfs:/my\\040files rw\n\
              14 1 0:7 /y {at}/volume-subpaths/1 rw - fuse.minfs minfs:/other rw\n"
-        ));
+        );
+        let mounts = Mounts::new(mounts::parse(table.as_bytes()).unwrap());
         let top = mounts.top(&dir.join("a pod")).unwrap();
         assert!(top.is_of("/my files") && !top.is_of("/my") && top.is_read_only());
         assert_eq!(top.kept_flags(), MountFlags::NOEXEC);

@@ -14,6 +14,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use fuser::{Config, Filesystem, MountOption, Session, SessionACL};
+use minfs_daemon::mounts;
 
 pub use self::children::run_child_if_called;
 pub use self::existing::{Existing, Stored};
@@ -24,6 +25,9 @@ use crate::past::OWN_PAST;
 use crate::processes::{FOR_KUBELET, ID_MAPPING};
 use crate::spelling::UTF8_NAMES;
 use crate::{Error, Options};
+
+/// The type of a MinFS mount in the kernel's mount table.
+const FS_TYPE: &str = "fuse.minfs";
 
 const OPPOSITES: [(&str, &str); 4] = [
     ("dev", "nodev"),
@@ -125,9 +129,12 @@ fn check(directory: &Path) -> Result<u64, Error> {
     let is_mount_point = fs::metadata(directory.join("..")).is_ok_and(|above| above.dev() != there.dev());
     let (major, minor) = (rustix::fs::major(there.dev()), rustix::fs::minor(there.dev()));
     let device = format!("{major}:{minor}");
-    let mounts = fs::read("/proc/self/mountinfo").unwrap_or_default();
-    let is_minfs = |line: &str| line.split(' ').nth(2) == Some(&device) && line.contains(" - fuse.minfs ");
-    if is_mount_point && String::from_utf8_lossy(&mounts).lines().any(is_minfs) {
+    let mounts = mounts::current().unwrap_or_default();
+    if is_mount_point
+        && mounts
+            .iter()
+            .any(|it| it.majmin == device && it.fs_type == FS_TYPE)
+    {
         Err(busy())
     } else {
         Ok(there.dev())

@@ -31,8 +31,12 @@ fn whole_disk(device: &Path) -> &Path {
 pub fn disk_of(path: &Path) -> Option<String> {
     // Btrfs and ZFS give each of their volumes a device number of its own.
     let device = match crate::mounts::mount_of(&std::path::absolute(path).ok()?) {
-        Some(mount) if mount.kind == "zfs" => return mount.source.split('/').next().map(str::to_owned),
-        Some(mount) if mount.kind == "btrfs" => fs::metadata(mount.source).ok().map(|it| in_sysfs(it.rdev())),
+        Some(mount) if mount.fs_type == "zfs" => {
+            return mount.mount_source?.split('/').next().map(str::to_owned);
+        }
+        Some(mount) if mount.fs_type == "btrfs" => fs::metadata(mount.mount_source.unwrap_or_default())
+            .ok()
+            .map(|it| in_sysfs(it.rdev())),
         Some(_) | None => None,
     };
     let disk = lowest(&device.or_else(|| device_of(path))?);

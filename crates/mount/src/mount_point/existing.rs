@@ -3,6 +3,7 @@
 //! The kernel does not ask a FUSE file system to sync before either operation. So this module calls `fsync` on the
 //! mount's root, which waits until all buffered writes are committed.
 
+use std::collections::HashMap;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -11,6 +12,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use fuser::MountOption;
+use minfs_daemon::mounts;
 use rustix::fs::{Gid, Mode, OFlags, Uid};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount_remount};
@@ -18,7 +20,7 @@ use rustix::process::getuid;
 use rustix::thread::{set_thread_res_gid, set_thread_res_uid};
 
 use super::children::child;
-use super::{config, refused};
+use super::{FS_TYPE, config, refused};
 use crate::xattrs::ALL_STORED;
 use crate::{Error, Options};
 
@@ -38,7 +40,7 @@ const NOT_ASKED: i32 = 128;
 pub struct Existing {
     directory: PathBuf,
     /// The mount's options and its superblock's options, from `/proc/self/mountinfo`.
-    options: Vec<String>,
+    options: HashMap<String, Option<String>>,
 }
 
 /// Whether the buffered writes of a mount are stored.
@@ -86,18 +88,18 @@ impl Existing {
         let descriptor = opened.as_raw_fd();
         let about = fs::read_to_string(format!("/proc/self/fdinfo/{descriptor}"))?;
         let id = about.lines().find_map(|line| line.strip_prefix("mnt_id:"));
-        let mounts = fs::read("/proc/self/mountinfo")?;
-        let mounts = String::from_utf8_lossy(&mounts);
-        let is_it = |line: &&str| line.split(' ').next() == id.map(str::trim);
-        let line = mounts
-            .lines()
-            .find(is_it)
-            .filter(|it| it.contains(" - fuse.minfs "));
-        let line = line.ok_or_else(|| io::Error::other("not a mount of MinFS"))?;
-        let lists = line.split(' ').nth(5).into_iter().chain(line.rsplit(' ').next());
+        let id = id.and_then(|id| id.trim().parse().ok());
+        let mount = mounts::current()?
+            .into_iter()
+            .find(|it| Some(it.mnt_id) == id && it.fs_type == FS_TYPE)
+            .ok_or_else(|| io::Error::other("not a mount of MinFS"))?;
         Ok(Self {
             directory: fs::read_link(format!("/proc/self/fd/{descriptor}"))?,
-            options: lists.flat_map(|it| it.split(',')).map(str::to_owned).collect(),
+            options: mount
+                .mount_options
+                .into_iter()
+                .chain(mount.super_options)
+                .collect(),
         })
     }
 
@@ -135,7 +137,7 @@ impl Existing {
     pub fn remount(&self, mut options: Options) -> Result<Stored, Error> {
         let kept = self
             .options
-            .iter()
+            .keys()
             .filter(|it| ["nosuid", "nodev", "noexec"].contains(&it.as_str()));
         // mount(8) passes all current options back in, including these two, which cannot be changed.
         let is_fixed = |it: &String| it.starts_with("user_id=") || it.starts_with("group_id=");
@@ -180,12 +182,8 @@ impl Existing {
 
     /// Returns the user and group that created the mount.
     fn owner(&self) -> Option<(Uid, Gid)> {
-        let id = |name: &str| {
-            self.options
-                .iter()
-                .find_map(|it| it.strip_prefix(name)?.parse().ok())
-        };
-        Some((Uid::from_raw(id("user_id=")?), Gid::from_raw(id("group_id=")?)))
+        let id = |name: &str| self.options.get(name)?.as_ref()?.parse().ok();
+        Some((Uid::from_raw(id("user_id")?), Gid::from_raw(id("group_id")?)))
     }
 
     /// Syncs the mount's root in a child process. A thread would not do: a wait for a directory lock cannot be
@@ -214,10 +212,7 @@ impl Existing {
     /// Switches to the mount owner's uid and gid, because without `allow_other` a FUSE mount denies access even to
     /// root. If the switch fails, the next access reports the error.
     fn become_its_user(&self) {
-        if let Some((uid, gid)) = self
-            .owner()
-            .filter(|_| !self.options.iter().any(|it| it == "allow_other"))
-        {
+        if let Some((uid, gid)) = self.owner().filter(|_| !self.options.contains_key("allow_other")) {
             let _ = set_thread_res_gid(gid, gid, gid).and_then(|()| set_thread_res_uid(uid, uid, uid));
         }
     }

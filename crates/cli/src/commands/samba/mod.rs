@@ -12,7 +12,7 @@ use clap::Args;
 use minfs_client::keys::is_person;
 use minfs_client::proto::admin::{Entrance, User};
 use minfs_client::{Client, Error, Token};
-use minfs_daemon::durable;
+use minfs_daemon::{durable, mounts};
 use minfs_security::Mode;
 use serde_json::json;
 
@@ -96,8 +96,12 @@ impl Samba {
             .into_iter()
             .partition(|account| self.has_valid_token(account, &users));
         // The running mount of an ended user would pick up a new token, and serve whoever knows the old password.
-        let mounted = fs::read_to_string(self.local("/proc/self/mounts")).unwrap_or_default();
-        let is_mounted = |name: &String| mounted.contains(&format!(" {MOUNTS}/{name} "));
+        let table = fs::read(self.local(mounts::TABLE)).and_then(|table| mounts::parse(&table));
+        let mounted = table.unwrap_or_default();
+        let is_mounted = |name: &String| {
+            let point = Path::new(MOUNTS).join(name);
+            mounted.iter().any(|mount| mount.mount_point == point)
+        };
         let mut ended = &wanted - &served;
         ended.retain(is_mounted);
         ended.extend(invalid.clone());
