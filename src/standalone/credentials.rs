@@ -183,7 +183,7 @@ fn prints_to_journal() -> bool {
 
 /// Quotes a path for use in a shell command.
 fn quoted(path: &Path) -> String {
-    format!("'{}'", path.display().to_string().replace('\'', r"'\''"))
+    minfs_daemon::shell::quoted(&path.to_string_lossy())
 }
 
 fn read(path: &Path) -> io::Result<AccessKey> {

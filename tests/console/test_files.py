@@ -252,5 +252,5 @@ class Files(Case):
         self.open(f"{self.dir}/it's here")
         self.press("Connect")
         self.expect_text("dialog", f"aws --endpoint-url http://127.0.0.1:{urlsplit(self.servers.said['S3']).port} s3 ls")
-        self.expect_text("dialog", f"'s3:/{self.dir}/it'\\''s here/'")
+        self.expect_text("dialog", f'"s3:/{self.dir}/it\'s here/"')
         self.expect_text("dialog", f"minfs --server {self.servers.said['minfs']} mount")

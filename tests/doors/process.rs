@@ -264,6 +264,10 @@ fn a_shell_reads_commands_from_a_pipe() {
         (code(&output), stdout(&output), stderr(&output)),
         (0, "b c\n", "")
     );
+    assert_eq!(stdout(&shell("cd a\r\nls\r\n")), "b c\n");
+    let output = shell("mkdir 'never\n");
+    assert_eq!(code(&output), 2);
+    assert!(stderr(&output).contains("unclosed quote"), "{output:?}");
     let output = shell("ls a\nstat nothing\nmkdir never\n");
     assert_eq!((code(&output), stdout(&output)), (3, "b c\n"));
     assert_eq!(stderr(&output), "minfs: not found: /nothing\n");

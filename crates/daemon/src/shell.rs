@@ -2,11 +2,11 @@
 
 /// Quotes `word` for a POSIX shell, unless it needs no quotes.
 pub fn quoted(word: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/:._-,".contains(&byte);
-    if !word.is_empty() && word.bytes().all(is_plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
+    let quoter = shlex::Quoter::new().allow_nul(true);
+    quoter
+        .quote(word)
+        .expect("only a NUL byte cannot be quoted")
+        .into_owned()
 }
 
 /// How one person mounts a directory of the cluster. `minfs connect`, the console and the guide all show this.
@@ -70,7 +70,7 @@ mod tests {
             path: "/Anna's $HOME",
             name: "minfs",
         };
-        assert!(mount.command("minfs").ends_with(r" '/Anna'\''s $HOME' ~/minfs"));
+        assert!(mount.command("minfs").ends_with(r#" "/Anna's "'$HOME' ~/minfs"#));
         assert_eq!(mount.fstab_line("/my home/p", 7).split_whitespace().count(), 6);
     }
 }

@@ -12,7 +12,7 @@ use clap::Args;
 use minfs_client::proto::admin::Entrance;
 use minfs_client::{Error, Token, invitation};
 use minfs_daemon::durable;
-use minfs_daemon::shell::PersonalMount;
+use minfs_daemon::shell::{self, PersonalMount};
 use minfs_input::{home, text_file};
 use minfs_security::ca_bundle;
 use serde_json::json;
@@ -157,7 +157,7 @@ impl Connect {
 
     /// Returns example commands and an fstab line that help a new user to get started.
     fn advice(&self, file: &Path, dir: &Path, entrance: &Entrance, only_backs_up: bool) -> Vec<String> {
-        let quoted = |path: PathBuf| format!("'{}'", path.display().to_string().replace('\'', r"'\''"));
+        let quoted = |path: PathBuf| shell::quoted(&path.to_string_lossy());
         let minfs = match &*self.name {
             DEFAULT => "minfs".to_owned(),
             name => format!("minfs --profile {name}"),
@@ -206,7 +206,7 @@ impl Connect {
             let ca = entrance
                 .endpoint_has_ca
                 .then(|| format!(" AWS_CA_BUNDLE={}", quoted(dir.join(ca_bundle::FILE))));
-            let url = quoted(entrance.endpoint.clone().into());
+            let url = shell::quoted(&entrance.endpoint);
             lines.push(format!(
                 "  export AWS_ENDPOINT_URL={url}{}",
                 ca.unwrap_or_default()

@@ -446,13 +446,7 @@ fn print(out: &mut Output, dir: &Path, hosts: &[Host], has_first: bool) {
         return out
             .document(&json!({"hosts": hosts.collect::<Vec<_>>(), "ca": path(CA), "profile": profile}));
     }
-    let quoted = |path: String| match path
-        .chars()
-        .all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c))
-    {
-        true => path,
-        false => printable(&format!("'{}'", path.replace('\'', r"'\''"))),
-    };
+    let quoted = |path: String| printable(&minfs_daemon::shell::quoted(&path));
     out.summary("Install the package on each host. Then:\n");
     for Host { address, id } in &hosts[has_first.into()..] {
         let (dir, host) = (quoted(path(id)), address.trim_matches(['[', ']']));

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use clap::CommandFactory;
 use minfs_client::{Client, Kind};
+use minfs_daemon::shell::quoted;
 use rustyline::completion::{Completer, Pair};
 use rustyline::highlight::Highlighter;
 use rustyline::hint::Hinter;
@@ -17,7 +18,6 @@ use tokio::runtime::Handle;
 
 use super::BUILT_IN;
 use super::paths::resolve;
-use super::words::{quoted, split};
 use crate::arguments::Arguments;
 use crate::shared::paths::REMOTE;
 
@@ -55,6 +55,14 @@ fn argument_kind(command: &str, number: usize) -> ArgumentKind {
     }
 }
 
+/// Returns the words of `line` before the one that is being typed, and the position where that word begins.
+fn finished_words(line: &str) -> (Vec<String>, usize) {
+    // A blank separates words unless it is quoted or escaped, in which case the text before it cannot be split.
+    line.rmatch_indices([' ', '\t'])
+        .find_map(|(blank, _)| Some((shlex::split(&line[..blank])?, blank + 1)))
+        .unwrap_or_default()
+}
+
 /// The completions for the last word of `line`, and the position where that word begins.
 pub(super) fn completions(
     line: &str,
@@ -62,13 +70,14 @@ pub(super) fn completions(
     remote: impl Fn(&str) -> Vec<CompletionEntry>,
     local: impl Fn(&str) -> Vec<CompletionEntry>,
 ) -> (usize, Vec<Pair>) {
-    let split = split(line);
-    let mut words = split.words;
-    let (start, begun) = match words.pop_if(|_| split.last_is_open) {
-        Some(word) => (word.start, word.text),
-        None => (line.len(), String::new()),
+    let (words, start) = finished_words(line);
+    // The last word may lack its closing quote.
+    let closed = ["", "'", "\""]
+        .iter()
+        .find_map(|quote| shlex::split(&format!("{}{quote}", &line[start..])));
+    let Some(begun) = closed.map(|words| words.concat()) else {
+        return (start, Vec::new());
     };
-    let quote = line[start..].chars().next().filter(|c| "'\"".contains(*c));
     let commands = Arguments::command();
     let Some(command) = words.first() else {
         let listed = commands
@@ -81,17 +90,14 @@ pub(super) fn completions(
         return (start, completions);
     };
     if begun.starts_with('-') {
-        let known = commands.find_subcommand(&command.text);
+        let known = commands.find_subcommand(command);
         let options = known.into_iter().flat_map(|command| command.get_arguments());
         let options = options.filter(|option| !option.is_hide_set());
         let names = options.filter_map(|option| Some(format!("--{}", option.get_long()?)));
         let names = names.filter(|name| name.starts_with(&begun));
         return (start, names.map(|name| pair(&name, format!("{name} "))).collect());
     }
-    let number = words[1..]
-        .iter()
-        .filter(|word| !word.text.starts_with('-'))
-        .count();
+    let number = words[1..].iter().filter(|word| !word.starts_with('-')).count();
     let mut completions = Vec::new();
     let mut paths = |prefix: &str, begun: &str, listing: &dyn Fn(&str) -> Vec<CompletionEntry>| {
         let directory = begun.rfind('/').map_or("", |slash| &begun[..=slash]);
@@ -100,12 +106,12 @@ pub(super) fn completions(
             if name.starts_with(name_begun) {
                 let slash = if is_directory { "/" } else { "" };
                 let text = format!("{prefix}{directory}{name}{slash}");
-                completions.push(pair(&format!("{name}{slash}"), quoted(&text, quote)));
+                completions.push(pair(&format!("{name}{slash}"), quoted(&text)));
             }
         }
     };
     let remote = |directory: &str| remote(&resolve(at, directory));
-    match argument_kind(&command.text, number) {
+    match argument_kind(command, number) {
         ArgumentKind::Local => paths("", &begun, &local),
         ArgumentKind::Remote => paths("", &begun, &remote),
         ArgumentKind::Either => match begun.strip_prefix(REMOTE) {
@@ -113,7 +119,7 @@ pub(super) fn completions(
             None => {
                 paths("", &begun, &local);
                 if REMOTE.starts_with(&begun) {
-                    completions.push(pair(REMOTE, quoted(REMOTE, quote)));
+                    completions.push(pair(REMOTE, quoted(REMOTE)));
                 }
             }
         },
@@ -275,32 +281,34 @@ mod tests {
 
     #[test]
     fn cluster_paths_are_completed_relative_to_the_current_directory() {
-        assert_eq!(complete("ls ", "/"), (3, texts(&["docs/", r"dot\ file"])));
-        assert_eq!(complete("ls do", "/"), (3, texts(&["docs/", r"dot\ file"])));
+        assert_eq!(complete("ls ", "/"), (3, texts(&["docs/", "'dot file'"])));
+        assert_eq!(complete("ls do", "/"), (3, texts(&["docs/", "'dot file'"])));
         assert_eq!(complete("ls doc", "/x"), (3, texts(&[])));
         assert_eq!(complete("ls /docs/", "/x"), (3, texts(&["/docs/a", "/docs/b/"])));
         assert_eq!(complete("cat -j 2 ../docs/a", "/x"), (9, texts(&["../docs/a"])));
         assert_eq!(complete("rm -r a", "/docs"), (6, texts(&["a"])));
-        assert_eq!(complete("cat 'dot", "/"), (4, texts(&["'dot file"])));
-        assert_eq!(complete(r"cat dot\ f", "/"), (4, texts(&[r"dot\ file"])));
+        assert_eq!(complete("cat 'dot", "/"), (4, texts(&["'dot file'"])));
+        assert_eq!(complete("cat 'a b' \"dot f", "/"), (10, texts(&["'dot file'"])));
+        assert_eq!(complete("cat 'docs/'a", "/"), (4, texts(&["docs/a"])));
+        assert_eq!(complete(r"cat dot\ f", "/"), (4, texts(&["'dot file'"])));
     }
 
     #[test]
     fn local_and_cluster_arguments_are_told_apart() {
         assert_eq!(complete("put ", "/"), (4, texts(&["mine", "sub/"])));
         assert_eq!(complete("put -n sub/", "/"), (7, texts(&["sub/x"])));
-        assert_eq!(complete("put mine d", "/").1, texts(&["docs/", r"dot\ file"]));
+        assert_eq!(complete("put mine d", "/").1, texts(&["docs/", "'dot file'"]));
         for line in ["append mine d", "join x d", "truncate d", "watch d"] {
-            assert_eq!(complete(line, "/").1, texts(&["docs/", r"dot\ file"]));
+            assert_eq!(complete(line, "/").1, texts(&["docs/", "'dot file'"]));
         }
         assert_eq!(complete("get /docs/a s", "/").1, texts(&["sub/"]));
-        assert_eq!(complete("get d", "/").1, texts(&["docs/", r"dot\ file"]));
+        assert_eq!(complete("get d", "/").1, texts(&["docs/", "'dot file'"]));
         assert_eq!(complete("cp mi", "/").1, texts(&["mine", "minfs:"]));
         assert_eq!(
             complete("cp mine minfs:docs/", "/"),
             (8, texts(&["minfs:docs/a", "minfs:docs/b/"]))
         );
-        assert_eq!(complete("chmod -R u+x d", "/").1, texts(&["docs/", r"dot\ file"]));
+        assert_eq!(complete("chmod -R u+x d", "/").1, texts(&["docs/", "'dot file'"]));
         assert_eq!(complete("leader ", "/").1, texts(&[]));
         assert_eq!(complete("stat /docs/a ", "/").1, texts(&[]));
     }

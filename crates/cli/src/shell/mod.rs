@@ -1,18 +1,17 @@
 //! `minfs shell`: runs many commands over the same connections. Begin with `run_lines`.
 //!
 //! [`Arguments`] parses every line, as it does the command line. Only `cd`, `pwd`, `help`, `exit` and `quit`
-//! are built into the shell. Cluster paths can be relative to the current directory.
+//! are built into the shell. Cluster paths can be relative to the current directory. Words are quoted as in a POSIX
+//! shell, but there are no variables or operators.
 //!
 //! On a terminal, the shell has line editing, history and completion, and it continues after an error. From a
 //! pipe, the first command with an exit code other than 0 ends the shell with that code.
 //!
-//! - `words`: splits a line into words
 //! - `paths`: relative paths
 //! - `complete`: completion with the tab key
 
 mod complete;
 mod paths;
-mod words;
 
 use std::io::{self, BufRead, IsTerminal};
 use std::path::PathBuf;
@@ -218,11 +217,10 @@ async fn run_line(
     directory: &Mutex<String>,
     out: &mut Output,
 ) -> Result<LineOutcome, Failure> {
-    let split = words::split(line);
-    if let Some(open) = split.unclosed {
-        return Err(Failure::Usage(format!("the line ends with an unclosed {open}")));
-    }
-    let mut words: Vec<String> = split.words.into_iter().map(|word| word.text).collect();
+    let Some(mut words) = shlex::split(line.trim_end_matches(['\r', '\n'])) else {
+        let why = "the line ends with an unclosed quote, or with a backslash";
+        return Err(Failure::Usage(why.to_owned()));
+    };
     if words.first().is_some_and(|word| word == "minfs") {
         words.remove(0);
     }
