@@ -3,7 +3,7 @@
 //! Callers allow a connection as little as half a second, so that they notice a dead server quickly. A DNS lookup can
 //! take much longer: five seconds, for example, while the first name server is down. So a lookup keeps running when its
 //! caller gives up, and the caller's next attempt can use the result. A caller that makes only one attempt waits for the
-//! lookup first, with [`await_dns`].
+//! lookup first, with [`await_dns`]. The connector of `hyper-util` would discard the lookup with the attempt.
 
 use std::collections::BTreeMap;
 use std::io;

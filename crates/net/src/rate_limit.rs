@@ -1,5 +1,7 @@
 //! Limits the bytes per second of one task, or of several tasks together.
 //!
+//! The `governor` library refuses a transfer that is larger than its burst, and a block can be that large.
+//!
 //! Invariant: each transfer gets a time slot in proportion to its size, and no two slots overlap.
 
 use std::ops::Range;
