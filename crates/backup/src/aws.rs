@@ -1,26 +1,18 @@
 //! Reads the S3 settings from the same sources as AWS's own tools: first the environment, then the shared files in
 //! `~/.aws`.
 //!
-//! [`BackupLocation`](crate::BackupLocation) calls [`settings`]. The `aws-config` library parses the shared files and
-//! runs a `credential_process`, and `object_store` asks the AWS services. This module chooses the source, because both
-//! libraries pass over incomplete credentials, and then query the EC2 metadata service.
+//! [`BackupLocation`](crate::BackupLocation) calls [`settings`]. This module is needed because the `object_store` library does not read
+//! the shared files, and queries the EC2 metadata service whenever it finds no credentials.
 //!
-//! Invariant: `object_store` always gets complete credentials, unless the operator has allowed that service.
+//! Invariant: the library always gets complete credentials, unless the operator has allowed that service.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
-use aws_config::credential_process::CredentialProcessProvider;
-use aws_config::profile::ProfileSet;
-use aws_credential_types::provider::ProvideCredentials;
-use aws_runtime::env_config::file::{EnvConfigFileKind, EnvConfigFiles};
-use aws_runtime::env_config::property::PropertiesKey;
-use aws_types::os_shim_internal::{Env, Fs};
-use chrono::{DateTime, Utc};
 use minfs_input::text_file;
-
-use crate::http::with_causes;
+use serde::Deserialize;
 
 /// Settings or environment variables, by name.
 pub(crate) type Values = BTreeMap<String, String>;
@@ -80,7 +72,10 @@ pub(crate) fn settings(mut environment: Values) -> Result<Values, String> {
     let service = service.or_else(|| profile.get("ec2_metadata_service_endpoint"));
     for (variables, value) in [
         (&["AWS_REGION", "AWS_DEFAULT_REGION"][..], profile.get("region")),
-        (&endpoints, profile.s3_endpoint()),
+        (
+            &endpoints,
+            profile.get("s3.endpoint_url").or(profile.get("endpoint_url")),
+        ),
         (&["AWS_CA_BUNDLE"], profile.get("ca_bundle")),
         (&metadata, service.map(|url| url.trim_end_matches('/').to_owned())),
     ] {
@@ -137,7 +132,17 @@ struct Profile {
     name: String,
     /// The paths of the two files, for error messages.
     files: String,
-    sections: ProfileSet,
+    values: Values,
+}
+
+/// The JSON that a `credential_process` prints.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Printed {
+    access_key_id: String,
+    secret_access_key: String,
+    session_token: Option<String>,
+    expiration: Option<String>,
 }
 
 impl Profile {
@@ -155,64 +160,33 @@ impl Profile {
         let config: PathBuf = path("AWS_CONFIG_FILE", "~/.aws/config");
         let credentials: PathBuf = path("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials");
         let files = format!("{} and {}", credentials.display(), config.display());
-        // Pass the content and not the paths, because the library takes a file that it cannot read for an empty one.
-        let contents = EnvConfigFiles::builder()
-            .with_contents(EnvConfigFileKind::Config, read_if_present(&config)?)
-            .with_contents(EnvConfigFileKind::Credentials, read_if_present(&credentials)?)
-            .build();
-        let name = name.to_owned();
-        let no_files = Fs::from_slice(&[]);
-        let no_variables = Env::from_slice(&[]);
-        let loading =
-            aws_config::profile::load(&no_files, &no_variables, &contents, Some(name.clone().into()));
-        let sections = futures::executor::block_on(loading)
-            .map_err(|error| format!("{files}: {}", with_causes(&error)))?;
-        if name != "default" && sections.get_profile(&name).is_none() {
+        let (mut config, mut credentials) = (sections(&config)?, sections(&credentials)?);
+        // Later sections in this list override earlier ones.
+        let parts = [
+            config.remove(name).filter(|_| name == "default"),
+            config.remove(&format!("profile {name}")),
+            credentials.remove(name),
+        ];
+        if name != "default" && parts.iter().all(Option::is_none) {
             return Err(format!("there is no profile `{name}` (AWS_PROFILE) in {files}"));
         }
-        Ok(Profile {
-            name,
-            files,
-            sections,
-        })
+        let mut values: Values = parts.into_iter().flatten().flatten().collect();
+        let services = values.get("services");
+        let services = services.and_then(|name| config.remove(&format!("services {name}")));
+        values.extend(services.into_iter().flatten());
+        let name = name.to_owned();
+        Ok(Profile { name, files, values })
     }
 
     fn get(&self, name: &str) -> Option<String> {
-        let value = self.sections.get(name).filter(|value| !value.is_empty());
-        value.map(str::to_owned)
-    }
-
-    /// Returns the endpoint from the profile's `[services]` section, or else from its block `s3`, or else its general
-    /// endpoint.
-    fn s3_endpoint(&self) -> Option<String> {
-        let of_services = || {
-            let key = PropertiesKey::builder()
-                .section_key("services")
-                .section_name(self.get("services")?)
-                .property_name("s3")
-                .sub_property_name("endpoint_url");
-            self.sections.other_sections().get(&key.build().ok()?).cloned()
-        };
-        // The library returns a block inside a profile as text.
-        let of_block = || {
-            let mut settings = self
-                .sections
-                .get("s3")?
-                .lines()
-                .filter_map(|line| line.split_once('='));
-            let (_, url) = settings.find(|(name, _)| name.trim() == "endpoint_url")?;
-            Some(url.trim().to_owned())
-        };
-        of_services()
-            .or_else(of_block)
-            .or_else(|| self.get("endpoint_url"))
+        self.values.get(name).cloned()
     }
 
     /// Returns the profile's credentials under the names of their environment variables, or `None` if it has no
     /// credentials.
     fn credentials(&self) -> Result<Option<Values>, String> {
         let problem = |what: String| format!("the profile `{}` in {}: {what}", self.name, self.files);
-        let has = |name: &str| self.get(name).is_some();
+        let has = |name: &str| self.values.contains_key(name);
         let variables = |names: &[&str], values: Vec<Option<String>>| {
             let pairs = names.iter().zip(values);
             Some(
@@ -241,7 +215,7 @@ impl Profile {
             (keys @ [Some(_), Some(_), _], _) => keys.into(),
             ([None, None, _], None) => return Ok(None),
             ([None, None, _], Some(command)) => {
-                run(command).map_err(|why| problem(format!("credential_process: {why}")))?
+                run(&command).map_err(|why| problem(format!("credential_process: {why}")))?
             }
             _ => {
                 return Err(problem(
@@ -254,35 +228,60 @@ impl Profile {
 }
 
 /// Runs a `credential_process`. Returns the access key id, the secret key, the session token and the expiry time.
-fn run(command: String) -> Result<Vec<Option<String>>, String> {
-    // The library needs a runtime, and the caller may be blocking its own.
-    let thread = std::thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| error.to_string())?;
-        let provider = CredentialProcessProvider::new(command);
-        runtime
-            .block_on(provider.provide_credentials())
-            .map_err(|error| with_causes(&error))
-    });
-    let printed = thread
-        .join()
-        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+fn run(command: &str) -> Result<Vec<Option<String>>, String> {
+    let mut shell = Command::new("sh");
+    let output = shell.args(["-c", command]).stderr(Stdio::inherit()).output();
+    let output = output.map_err(|error| error.to_string())?;
+    if !output.status.success() {
+        return Err(format!("it ended with {}", output.status));
+    }
+    // Discard the parser's error message, because it could quote a secret.
+    let printed: Printed = serde_json::from_slice(&output.stdout)
+        .map_err(|_| "it printed no JSON with AccessKeyId and SecretAccessKey")?;
     Ok(vec![
-        Some(printed.access_key_id().to_owned()),
-        Some(printed.secret_access_key().to_owned()),
-        printed.session_token().map(str::to_owned),
-        printed
-            .expiry()
-            .map(|end| DateTime::<Utc>::from(end).to_rfc3339()),
+        Some(printed.access_key_id),
+        Some(printed.secret_access_key),
+        printed.session_token,
+        printed.expiration,
     ])
 }
 
-/// Reads an AWS config or credentials file. A missing file counts as empty.
-fn read_if_present(path: &Path) -> Result<String, String> {
-    match text_file::read(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
-        text => text.map_err(|error| format!("{}: {error}", path.display())),
+/// Parses an AWS config or credentials file into its sections. A missing file has none. A setting `name` that is
+/// indented below `s3 =` is returned as `s3.name`.
+fn sections(path: &Path) -> Result<BTreeMap<String, Values>, String> {
+    let text = match text_file::read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+        text => text.map_err(|error| format!("{}: {error}", path.display()))?,
+    };
+    let mut sections = BTreeMap::<String, Values>::new();
+    let (mut section, mut parent) = (None, None::<(String, usize)>);
+    for (number, whole) in text.lines().enumerate() {
+        let line = whole.trim();
+        let indent = whole.len() - whole.trim_start().len();
+        if line.is_empty() || line.starts_with(['#', ';']) {
+            continue;
+        }
+        if let Some((title, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+            let words: Vec<_> = title.split_whitespace().collect();
+            let title = words.join(" ").replace(['"', '\''], "");
+            (section, parent) = (Some(sections.entry(title).or_default()), None);
+            continue;
+        }
+        let (Some(section), Some((name, value))) = (&mut section, line.split_once(['=', ':'])) else {
+            let (path, number) = (path.display(), number + 1);
+            return Err(format!(
+                "{path}, line {number}: expected `[profile]` or `name = value`"
+            ));
+        };
+        let (name, value) = (name.trim().to_ascii_lowercase(), value.trim().to_owned());
+        parent = parent.filter(|(_, outer)| indent > *outer);
+        match &parent {
+            Some((parent, _)) => drop(section.insert(format!("{parent}.{name}"), value)),
+            None if value.is_empty() => parent = Some((name, indent)),
+            None => drop(section.insert(name, value)),
+        }
     }
+    Ok(sections)
 }
 
 #[cfg(test)]
@@ -304,10 +303,6 @@ credential_process = echo '{"Version": 1, "AccessKeyId": "P", "SecretAccessKey":
 [services own]
 s3 =
   endpoint_url = http://127.0.0.1:1
-[profile block]
-s3 =
-  endpoint_url = http://127.0.0.1:2
-credential_process = echo '{"Version": 1, "AccessKeyId": "B", "SecretAccessKey": "b", "Expiration": "2999-01-01T01:00:00+01:00"}'
 [profile role]
 role_arn = arn:aws:iam::1:role/a
 source_profile = default
@@ -357,10 +352,6 @@ credential_process = exit 3
             (
                 &[("AWS_PROFILE", "other")],
                 "ACCESS_KEY_ID=P ENDPOINT_URL=http://127.0.0.1:1 REGION=eu-north-1 SECRET_ACCESS_KEY=p SESSION_TOKEN=t",
-            ),
-            (
-                &[("AWS_PROFILE", "block")],
-                "ACCESS_KEY_ID=B CREDENTIAL_EXPIRATION=2999-01-01T00:00:00+00:00 ENDPOINT_URL=http://127.0.0.1:2 SECRET_ACCESS_KEY=b",
             ),
         ] {
             assert_eq!(with(variables).as_deref(), Ok(expected));

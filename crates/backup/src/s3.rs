@@ -314,7 +314,7 @@ mod tests {
         let (url, requests) = server(answers.into(), Duration::ZERO);
         let home = tempfile::tempdir().unwrap();
         let config = home.path().join("config");
-        let process = r#"echo "{\"Version\": 1, \"AccessKeyId\": \"K$$\", \"SecretAccessKey\": \"s\"}""#;
+        let process = r#"echo "{\"AccessKeyId\": \"K$$\", \"SecretAccessKey\": \"s\"}""#;
         std::fs::write(&config, format!("[default]\ncredential_process = {process}")).unwrap();
         let bucket = open(&url, &[("AWS_CONFIG_FILE", config.to_str().unwrap())]).unwrap();
         bucket
