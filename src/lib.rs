@@ -47,9 +47,3 @@ pub use minfs_actors::delivery;
 pub use minfs_daemon::connections;
 pub use minfs_raft as raft;
 pub use minfs_state::{domain, encoding, space, storage};
-
-/// The client of the first release (7fa99fd). Deprecated: new programs use the crate `minfs-client`.
-#[allow(deprecated)]
-pub use minfs_client::first_release as client;
-/// The messages that [`client`] takes and returns. New programs use the crate `minfs-proto`.
-pub use minfs_proto as proto;

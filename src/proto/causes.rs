@@ -38,9 +38,6 @@ pub enum FailureKind<'a> {
     },
 }
 
-/// An alias of [`FailureKind`], for programs that were written against release 0.5.0 or earlier.
-pub use self::FailureKind as Cause;
-
 /// The causes that a server sends in a trailer, with their names on the wire. The other causes belong to refusals,
 /// which are stored and forwarded as only a status code and a fixed message.
 const WORDS: [(FailureKind<'static>, &str); 3] = [

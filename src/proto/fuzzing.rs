@@ -2,7 +2,7 @@
 
 use crate::object_keys::{MAX_KEY_BYTES, Meaning, names_of, path_of, stamp_of, version_id};
 use crate::path::CleanPath;
-use crate::pem::{self, Block, PemKind};
+use minfs_input::pem::{self, Block, PemKind};
 
 type Target = fn(&[u8]);
 

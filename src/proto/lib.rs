@@ -54,11 +54,6 @@ mod timeout;
 
 pub use timeout::grpc_timeout;
 
-// These modules are not part of the protocol. They are re-exported because programs written for release 0.5.0 import
-// them from here.
-pub use minfs_etcd as etcd;
-pub use minfs_input::{home, pem, text_file};
-
 #[allow(missing_docs, clippy::unwrap_used, unused_qualifications)]
 pub mod dfs {
     //! `metaserver.proto` and `dataserver.proto`, package `dfs_project`.

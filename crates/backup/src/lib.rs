@@ -49,14 +49,6 @@ pub use self::place::BackupLocation;
 pub use self::prune::{Deleted, Outdated};
 pub use self::retention::Keep;
 
-/// An alias of [`BackupLocation`], for programs that were written against release 0.5.0 or earlier.
-#[doc(hidden)]
-pub type Place = BackupLocation;
-
-/// An alias of [`ContentSummary`], for programs that were written against release 0.5.0 or earlier.
-#[doc(hidden)]
-pub type Content = ContentSummary;
-
 /// The warning that is shown whenever a backup without content is made or listed.
 pub const NO_CONTENT: &str = "a backup holds no content of files, only names, attributes and block locations: it does not replace a lost DataServer";
 

@@ -108,9 +108,6 @@ pub mod direct_writes;
 mod endpoints;
 mod error;
 pub mod files;
-#[deprecated(note = "use the crate minfs-client")]
-#[doc(hidden)]
-pub mod first_release;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod gather;
@@ -170,41 +167,3 @@ pub use self::watch::Watch;
 
 /// The result of every operation of the client.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
-
-/// Tests the API compatibility check. A program written for the last release still compiles if an item is added:
-///
-/// ```no_run
-/// mod program {
-///     mod minfs_client {
-///         pub use ::minfs_client::*;
-///         pub fn planted() {}
-///     }
-///     include!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/cluster/compatibility/client_api.rs"));
-/// }
-/// ```
-///
-/// The program does not compile if a function becomes private:
-///
-/// ```compile_fail,E0603
-/// mod program {
-///     mod minfs_client {
-///         pub use ::minfs_client::*;
-///         fn host_port() {}
-///     }
-///     include!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/cluster/compatibility/client_api.rs"));
-/// }
-/// ```
-///
-/// The program does not compile if an item changes its type:
-///
-/// ```compile_fail,E0308
-/// mod program {
-///     mod minfs_client {
-///         pub use ::minfs_client::*;
-///         pub const MAX_OPERATIONS: u32 = 1000;
-///     }
-///     include!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/cluster/compatibility/client_api.rs"));
-/// }
-/// ```
-#[cfg(doctest)]
-mod planted_breaks {}

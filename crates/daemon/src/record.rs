@@ -73,10 +73,6 @@ pub struct AuditEvent {
     pub to: Option<String>,
 }
 
-/// An alias of [`AuditEvent`], for programs that were written against release 0.5.0 or earlier.
-#[doc(hidden)]
-pub type Deed = AuditEvent;
-
 #[derive(Serialize)]
 struct Line<'a> {
     /// RFC 3339, UTC.

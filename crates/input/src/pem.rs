@@ -48,10 +48,6 @@ pub enum PemKind {
     Lists,
 }
 
-/// An alias of [`PemKind`], for programs that were written against release 0.5.0 or earlier.
-#[doc(hidden)]
-pub use self::PemKind as Content;
-
 impl PemKind {
     fn name(self) -> &'static str {
         match self {

@@ -48,8 +48,6 @@ pub use foreign::client_trusting;
 pub use guesses::Guesses;
 pub use https::Https;
 pub use identity::{Identity, Role};
-#[doc(hidden)]
-pub use minfs_net::dial;
 pub use own_authority::{OwnAuthority, OwnCertificate};
 pub use process::{act_as_process, is_this_process, this_process};
 pub use public_certificate::PublicCertificate;
@@ -59,10 +57,3 @@ pub use settings::{Mode, Settings};
 pub use stream::Stream;
 pub use tls::{Caller, Expected, Tls};
 pub use token::{NotAToken, Token, TokenError, TokenLimit, from_hex, hex};
-
-/// The path under which released programs import [`minfs_net::link`].
-#[doc(hidden)]
-pub mod link {
-    pub use minfs_net::link::{Link, Movement, unless_silent};
-    pub type Watched = minfs_net::link::Watched<crate::Stream>;
-}

@@ -97,10 +97,6 @@ pub struct SignInServer<'a> {
     pub address: IpAddr,
 }
 
-/// An alias of [`SignInServer`], for programs that were written against release 0.5.0 or earlier.
-#[doc(hidden)]
-pub type Door<'a> = SignInServer<'a>;
-
 /// The identity providers and rules that an S3 gateway or a console uses for single sign-on.
 pub struct SignOn {
     /// The public URL of the console, with a trailing slash.

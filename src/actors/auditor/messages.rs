@@ -54,7 +54,3 @@ pub struct HashComparison {
     /// The number of records.
     pub records: u64,
 }
-
-/// An alias of [`HashComparison`], for programs that were written against release 0.5.0 or earlier.
-#[doc(hidden)]
-pub type Found = HashComparison;

@@ -1,38 +1,19 @@
-//! What was written for the last release keeps working: programs, command lines, readers of `--json`, settings, and peers.
+//! What was written for the last release keeps working: programs that follow the manual, command lines, readers of
+//! `--json`, settings, and peers.
 //!
 //! The surface of the release is in `tests/golden/release/`, one fact per line. Each of these facts must still be true. More may
 //! be true, so additions pass. CONTRIBUTING.md says how a release records its surface.
 
-// The `api` modules are only compiled. `crates/client/src/lib.rs` shows that a removal fails.
-#[allow(dead_code, clippy::needless_update)]
-mod client_api;
-#[allow(dead_code, clippy::let_underscore_future, clippy::type_complexity)]
-mod client_api_0_4;
-#[allow(dead_code, clippy::let_underscore_future, clippy::type_complexity)]
-mod client_api_0_5;
-#[allow(dead_code, clippy::let_underscore_future, clippy::type_complexity)]
-mod client_api_0_6;
 mod command_lines;
-#[allow(deprecated)]
-mod first_client;
 mod json;
-#[allow(dead_code, clippy::needless_update)]
-mod proto_api;
-#[allow(dead_code)]
-mod proto_api_0_4;
-#[allow(dead_code)]
-mod proto_api_0_5;
-#[allow(dead_code)]
-mod proto_api_0_6;
+#[expect(dead_code, reason = "the examples are only compiled")]
+mod manual;
 mod protos;
 mod settings;
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-
-use crate::support::blocks::DataServers;
-use crate::support::cluster::{Cluster, Setup, shared_turn};
 
 /// Lines that each say one thing about the surface.
 type Facts = BTreeSet<String>;
@@ -72,14 +53,4 @@ fn assert_kept(file: &str, present: &Facts) {
         fs::rename(new, released(file)).unwrap();
     }
     assert!(fs::metadata(released(file)).unwrap().len() > 0, "{file} is empty");
-}
-
-#[tokio::test]
-async fn a_program_for_the_first_client_compiles_and_works() {
-    let _turn = shared_turn();
-    let cluster = Cluster::formed(Setup::with_nodes(1)).await;
-    let _data = DataServers::started(&cluster, 2).await;
-    first_client::run(&cluster.servers(), cluster.dir())
-        .await
-        .unwrap();
 }

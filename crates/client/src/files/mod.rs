@@ -73,9 +73,6 @@ pub use self::temporary::Preserve;
 pub use self::write::{
     Appended, Committed, Destination, Patch, Staged, StartedWrite, Stored, WriteOptions, Writer, Written,
 };
-
-/// An alias of [`StartedWrite`], for programs that were written against release 0.5.0 or earlier.
-pub type Begun = StartedWrite;
 use super::Client;
 
 /// Limits of a transfer.

@@ -103,9 +103,6 @@ pub struct TreePath {
     pub path: String,
 }
 
-/// An alias of [`TreePath`], for programs that were written against release 0.5.0 or earlier.
-pub type Place = TreePath;
-
 impl From<&str> for TreePath {
     fn from(path: &str) -> Self {
         let (target, path) = (path.into(), path.to_owned());

@@ -114,13 +114,6 @@ impl Verifier {
         }
     }
 
-    /// The same as [`Verifier::repairing`]. A majority of replicas can be wrong, so it never decides. This method exists
-    /// for programs that were written for release 0.6.0.
-    #[must_use]
-    pub fn trusting_majority(self) -> Self {
-        self.repairing()
-    }
-
     /// Verifies the file that was at `target` at the moment `at`. `name` identifies the file in error messages.
     ///
     /// After each stored block, the verifier calls `read` with the block's size and the number of replicas that it

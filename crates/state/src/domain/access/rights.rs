@@ -33,10 +33,6 @@ const CHECK_OF_RIGHTS: u64 = 16;
 /// The name of the administrator that every new cluster starts with.
 pub const ADMIN: &str = "admin";
 
-// Programs that were written for 0.5.0 import this format constant under the name `SINCE_FORMAT`.
-#[doc(hidden)]
-pub use crate::domain::formats::WITH_USERS as SINCE_FORMAT;
-
 /// The uid that owns the files created by anonymous (unsigned) requests. It is the user `nobody` on Linux.
 const NOBODY: u32 = 65_534;
 
@@ -76,10 +72,6 @@ pub enum Visibility {
     /// read.
     Way,
 }
-
-/// An alias of [`Visibility`], for programs that were written against release 0.5.0 or earlier.
-#[doc(hidden)]
-pub use self::Visibility as Sight;
 
 /// The permission that an operation needs at a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

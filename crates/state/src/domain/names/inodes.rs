@@ -49,10 +49,6 @@ pub struct ResolvedHandle {
     pub entry: Entry,
 }
 
-/// An alias of [`ResolvedHandle`], for programs that were written against release 0.5.0 or earlier.
-#[doc(hidden)]
-pub type Found = ResolvedHandle;
-
 impl ResolvedHandle {
     pub(crate) fn place(&self) -> Name<'_> {
         (self.directory, &self.name)

@@ -37,13 +37,6 @@ pub use storage::Storage;
 pub use user::{Index, Key, Right, RuleSet, User};
 pub use version::{Adoption, Origin, Role};
 
-// Programs that were written for 0.5.0 import these format constants from this module.
-#[doc(hidden)]
-pub use super::formats::{
-    WITH_BOOKINGS, WITH_CREATION_TIMES, WITH_ENCRYPTION, WITH_FLUSH_BEFORE_RIGHTS, WITH_LEASES, WITH_LIMITS,
-    WITH_MOUNTS, WITH_OBJECT_LOCK, WITH_SAFE_UNDO, WITH_SHARDS, WITH_STEADY_WRITES, WITH_VERSIONS,
-};
-
 /// A file, directory or symbolic link under one name. The key of the record is `(directory, name)`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {

@@ -68,10 +68,6 @@ pub struct ListItem {
     pub what: ListItemKind,
 }
 
-/// An alias of [`ListItem`], for programs that were written against release 0.5.0 or earlier.
-#[doc(hidden)]
-pub type Found = ListItem;
-
 /// The kinds of items in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ListItemKind {
@@ -82,10 +78,6 @@ pub enum ListItemKind {
     /// An S3 version or delete marker. It is returned only if [`Question::view`] is set.
     Listed(Box<read_versions::Version>),
 }
-
-/// An alias of [`ListItemKind`], for programs that were written against release 0.5.0 or earlier.
-#[doc(hidden)]
-pub use self::ListItemKind as What;
 
 impl ListItemKind {
     /// Returns the stamp that orders this item among the versions of its key, and its entry if it has one.
