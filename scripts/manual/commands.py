@@ -9,7 +9,7 @@ from .pages import Problem, prose
 
 PROGRAMS = ["minfs", "metaserver", "dataserver"]
 # Commands that `--help` does not list.
-HIDDEN = {"minfs": ["mirror", "diff", "man-pages"]}
+HIDDEN = {"minfs": ["man-pages"]}
 # The introduction of the page says this once for all arguments.
 _OBVIOUS = {"Absolute path", "Absolute paths", "Its name"}
 # A text of up to so many words is repeated, because a link would not be shorter.

@@ -1,8 +1,9 @@
 //! The fuzz targets of this crate. `minfs::fuzzing` explains them.
 
+use minfs_input::pem::{self, Block, PemKind};
+
 use crate::object_keys::{MAX_KEY_BYTES, Meaning, names_of, path_of, stamp_of, version_id};
 use crate::path::CleanPath;
-use minfs_input::pem::{self, Block, PemKind};
 
 type Target = fn(&[u8]);
 

@@ -54,7 +54,6 @@ mod lease_reads;
 mod log_behind_state;
 mod log_files;
 mod members;
-mod mirror_across_a_crash;
 mod monitoring;
 mod mount;
 mod no_quorum;

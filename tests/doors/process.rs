@@ -53,29 +53,25 @@ fn stderr(output: &Output) -> &str {
 #[test]
 fn exit_codes_match_the_help_text() {
     let server = Cluster::shared();
-    let tree = tempfile::tempdir().unwrap();
-    std::fs::write(tree.path().join("f"), b"").unwrap();
-    let tree = tree.path().to_str().unwrap();
+    let dead = DeadAddress::new();
     for (arguments, expected) in [
         (&["mkdir", "/a"][..], 0),
-        (&["diff", tree, "/a"], 1),
-        (&["mirror", tree, "/a"], 0),
-        (&["diff", tree, "/a"], 0),
+        (&["touch", "/a/f"], 0),
+        (&["ready", &dead.addr], 1),
         (&["frobnicate"], 2),
         (&["--server", "nonsense", "ls"], 2),
         (&["stat", "/nothing"], 3),
         (&["mkdir", "/a"], 4),
         (&["rm", "/a"], 5),
         (&["mkdir", "relative"], 5),
-        (&["mirror", "/no/such/directory", "/a"], 8),
+        (&["put", "/no/such/file", "/a/f"], 8),
         (&["--help"], 0),
         (&["--version"], 0),
     ] {
         let output = minfs(&server.addr, arguments);
         assert_eq!(code(&output), expected, "{arguments:?}: {output:?}");
-        let told = stderr(&output).lines().any(|line| !line.contains("names only"));
         assert_eq!(
-            told,
+            !stderr(&output).is_empty(),
             expected > 1,
             "errors, and only they, are on stderr: {arguments:?}: {output:?}"
         );
@@ -83,20 +79,6 @@ fn exit_codes_match_the_help_text() {
     let help = minfs(&server.addr, &["--help"]);
     for line in ["0  done", "6  unavailable", "9  any other"] {
         assert!(stdout(&help).contains(line), "{}", stdout(&help));
-    }
-}
-
-#[test]
-fn mirror_and_diff_say_that_they_look_at_names_only_and_are_not_advertised() {
-    let server = Cluster::shared();
-    let tree = tempfile::tempdir().unwrap();
-    let help = minfs(&server.addr, &["--help"]);
-    for name in ["mirror", "diff"] {
-        let output = minfs(&server.addr, &[name, tree.path().to_str().unwrap(), "/a"]);
-        assert_eq!(code(&output), 0, "{output:?}");
-        assert!(stderr(&output).contains("names only"), "{output:?}");
-        assert!(!stdout(&help).split_whitespace().any(|word| word == name));
-        assert!(stdout(&minfs(&server.addr, &[name, "--help"])).contains("<LOCAL> <REMOTE>"));
     }
 }
 
@@ -155,8 +137,7 @@ fn with_json_every_output_is_json_including_errors() {
         &["--json", "touch", "/a/f"],
         &["--json", "ls", "-lR", "/"],
         &["--json", "stat", "/a"],
-        &["--json", "mirror", tree, "/m"],
-        &["--json", "diff", tree, "/a"],
+        &["--json", "sync", tree, "minfs:/m"],
         &["--json", "rm", "-r", "/a"],
         &["--json", "cluster"],
         &["--json", "leader"],

@@ -12,9 +12,9 @@ use minfs_daemon::values::{accept_home, accept_homes};
 use crate::commands::help::{self, EXIT_CODES, TEMPLATE};
 use crate::commands::users::{TokenCommand, UserCommand};
 use crate::commands::{
-    apply, attributes, backup, cluster, connect, console, copy, csi, diff, edit, encryption, erasure, find,
-    fsck, import, init_cluster, list, members, mirror, mount, mounts, nodes, past, profile, public, ready,
-    rename, replicas, restore, s3, security, server, share, stat, transfer, usage, watch,
+    apply, attributes, backup, cluster, connect, console, copy, csi, edit, encryption, erasure, find, fsck,
+    import, init_cluster, list, members, mount, mounts, nodes, past, profile, public, ready, rename,
+    replicas, restore, s3, security, server, share, stat, transfer, usage, watch,
 };
 use crate::shared::connection::Connection;
 use crate::shared::failure::Failure;
@@ -88,8 +88,6 @@ pub(crate) enum Command {
     Append(edit::Append),
     Truncate(edit::Truncate),
     Join(edit::Join),
-    Mirror(mirror::Mirror),
-    Diff(diff::Diff),
     Put(transfer::Put),
     Get(transfer::Get),
     Cat(transfer::Cat),
@@ -230,8 +228,6 @@ impl Command {
             | Command::Migrate(copy::Migrate { path, .. })
             | Command::User(UserCommand::Grant { path, .. } | UserCommand::Revoke { path, .. })
             | Command::Ln(nodes::Ln { link: path, .. })
-            | Command::Mirror(mirror::Mirror { remote: path, .. })
-            | Command::Diff(diff::Diff { remote: path, .. })
             | Command::Put(transfer::Put { remote: path, .. })
             | Command::Append(edit::Append { remote: path, .. })
             | Command::Get(transfer::Get { remote: path, .. }) => vec![path],

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::CommandFactory;
 use minfs_backup::catalog::NewCatalog;
-use minfs_client::{Client, Options, Source};
+use minfs_client::Client;
 
 use crate::arguments::{Arguments, Command};
 use crate::commands::{cluster, members, security, users};
@@ -19,7 +19,6 @@ use crate::shared::stand_ins;
 #[derive(Clone)]
 pub(crate) struct Session {
     settings: Profile,
-    source: Source,
     pub(crate) client: Client,
     catalog: NewCatalog,
 }
@@ -30,10 +29,9 @@ impl Session {
         environment: &Environment,
         catalog: NewCatalog,
     ) -> Result<Self, Failure> {
-        let (source, client) = settings.connect(environment).await?;
+        let client = settings.connect(environment).await?;
         Ok(Self {
             settings,
-            source,
             client,
             catalog,
         })
@@ -45,15 +43,6 @@ impl Session {
             client: self.client.with_timeout(timeout),
             ..self.clone()
         }
-    }
-
-    /// Returns a client for `minfs diff`. If the user gave a single server address, the client asks only that server.
-    async fn pinned(&self) -> Result<Client, Failure> {
-        let options = Options {
-            pinned: matches!(&self.source, Source::Servers(servers) if servers.len() == 1),
-            ..self.client.options().clone()
-        };
-        Ok(Client::connect(self.source.clone(), options).await?)
     }
 
     pub(crate) async fn run(&self, command: Command, out: &mut Output) -> Result<Exit, Failure> {
@@ -91,7 +80,6 @@ impl Session {
             Command::Append(append) => append.run(client, out).await,
             Command::Truncate(truncate) => truncate.run(client, out).await,
             Command::Join(join) => join.run(client, out).await,
-            Command::Mirror(mirror) => mirror.run(client, out).await,
             Command::Put(put) => put.run(client, out).await,
             Command::Get(get) => get.run(client, out).await,
             Command::Cat(cat) => cat.run(client, out).await,
@@ -107,7 +95,6 @@ impl Session {
             Command::S3(s3) => s3.run(client, out).await,
             Command::Console(console) => console.run(client, out).await,
             Command::Share(share) => share.run(client, &self.settings, out).await,
-            Command::Diff(diff) => diff.run(&self.pinned().await?, out).await,
             Command::Backup(backup) => backup.run(client, self.catalog, out).await,
             Command::Node(command) => members::run(client, out, command).await,
             Command::User(command) => users::run(client, out, command).await,

@@ -124,8 +124,8 @@ fn a_planted_removal_or_change_fails_and_an_addition_passes() {
     assert_eq!(added, [""; 0]);
     for (broken, fact) in [
         (
-            with("mirror", |mirror| mirror.name("planted")),
-            "minfs mirror argument 1: takes a value",
+            with("put", |put| put.name("planted")),
+            "minfs put argument 1: takes a value",
         ),
         (
             with("ls", |ls| ls.mut_arg("long", |long| long.short(None))),

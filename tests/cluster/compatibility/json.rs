@@ -74,12 +74,6 @@ const FILES: &str = "\
     cp tree/small missing minfs:/copied
     sync -n --delete tree minfs:/d
     sync --delete tree minfs:/then
-    mirror tree /mirrored
-    rm /mirrored/small
-    mkdir /mirrored/small
-    touch /mirrored/more
-    diff tree /mirrored
-    mirror tree/ /mirrored
     public --on /tree
     public /tree/small
     public

@@ -9,7 +9,6 @@ mod filters;
 mod find;
 mod habits;
 mod migrate;
-mod mirror;
 mod names;
 mod past;
 mod paths;

@@ -181,8 +181,7 @@ async fn a_copy_inside_the_cluster_moves_no_data_and_needs_few_requests() {
     }
     scene.write("t/0/content", "content");
     std::os::unix::fs::symlink("content", scene.root.path().join("t/0/link")).unwrap();
-    scene.minfs(&["mirror", &scene.local("t"), "/t"]).await;
-    scene.minfs(&["cp", "-r", &scene.local("t/0"), "minfs:/t"]).await;
+    scene.minfs(&["cp", "-r", &scene.local("t"), "minfs:/t"]).await;
     let before = scene.cluster.count("").await;
     let (exit, report) = scene.json(&["cp", "-r", "minfs:/t", "minfs:/u"]).await;
     assert_eq!((exit, &report["files"]), (Exit::Ok, &1502.into()), "{report}");

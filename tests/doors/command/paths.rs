@@ -148,8 +148,7 @@ async fn every_error_has_its_exit_code_and_kind() {
         (&["touch", "f"], Exit::Mistake, "invalid_argument"),
         (&["rm", "/"], Exit::Mistake, "invalid_argument"),
         (&["mkdir", "/f/g"], Exit::Mistake, "failed_precondition"),
-        (&["mirror", "/no/such/directory", "/m"], Exit::LocalIo, "local_io"),
-        (&["diff", "/dev/null", "/"], Exit::LocalIo, "local_io"),
+        (&["put", "/no/such/file", "/m"], Exit::LocalIo, "local_io"),
         (&["--server", "nonsense", "ls"], Exit::Usage, "usage"),
         (&["--server", "a:1", "--etcd", "b:2", "ls"], Exit::Usage, "usage"),
     ] {

@@ -106,7 +106,7 @@ impl Connect {
             timeout: connection.typed()?.timeout,
             ..profile_in(trial.path())
         };
-        let (_, client) = tried.connect(environment).await?;
+        let client = tried.connect(environment).await?;
         let user = client.user(token.user()).await?;
         let only_backs_up = user.is_some_and(|user| user.may_back_up && user.grants.is_empty());
 

@@ -85,7 +85,7 @@ impl Connection {
 impl Profile {
     /// Connects to the cluster. Returns the source of the MetaServers' addresses (a fixed list or etcd), and the
     /// client.
-    pub(crate) async fn connect(&self, environment: &Environment) -> Result<(Source, Client), Failure> {
+    pub(crate) async fn connect(&self, environment: &Environment) -> Result<Client, Failure> {
         let source = self.source()?;
         let options = Options {
             timeout: self.timeout()?,
@@ -100,7 +100,7 @@ impl Profile {
             let message = format!("{secured} asks for TLS: name the directory with ca.pem in --security-dir");
             return Err(Failure::Usage(message));
         }
-        Ok((source.clone(), Client::connect(source, options).await?))
+        Ok(Client::connect(source, options).await?)
     }
 
     /// The servers to connect to. `server` has priority over `etcd`.

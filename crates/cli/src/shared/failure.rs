@@ -16,7 +16,7 @@ use super::output::{Output, print_error, printable};
 pub enum Exit {
     /// The command succeeded.
     Ok = 0,
-    /// `diff` or `cluster --verify` found differences, `fsck` or `cluster` found a problem, a node is not safe to stop, a
+    /// `cluster --verify` found differences, `fsck` or `cluster` found a problem, a node is not safe to stop, a
     /// server is not ready, or `import` has left something behind.
     Differences = 1,
     /// The command line is wrong.

@@ -1,13 +1,10 @@
-//! Lists local directories for `mirror` and `diff`, and defines the types of local entries.
+//! The types of local entries, and the counts of the entries that a command has skipped.
 
-use std::path::{Path, PathBuf};
-use std::{fs, io};
+use std::fs;
 
 use minfs_client::proto::v1::Special;
 use minfs_client::{Kind as RemoteKind, Node};
 use serde::Serialize;
-
-use super::failure::{Failure, local_failure};
 
 /// The type of a local entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,15 +49,6 @@ impl Kind {
     }
 }
 
-/// The contents of one local directory.
-#[derive(Debug, Default)]
-pub(crate) struct Listing {
-    /// The entries, sorted by the bytes of their names like the servers' listings.
-    pub(crate) entries: Vec<(String, Kind)>,
-    /// The paths of entries whose names are not UTF-8, converted for display.
-    pub(crate) non_utf8: Vec<String>,
-}
-
 /// The entries that a command skipped because of their type, or because their names are not UTF-8.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Skipped {
@@ -99,34 +87,4 @@ impl Skipped {
             "skipped {symlinks} symlinks, {special_files} special files, {names} names not UTF-8"
         ))
     }
-}
-
-/// Reads one directory on a separate thread.
-pub(crate) async fn read_directory(path: PathBuf) -> io::Result<Listing> {
-    tokio::task::spawn_blocking(move || read(&path))
-        .await
-        .map_err(io::Error::other)?
-}
-
-fn read(path: &Path) -> io::Result<Listing> {
-    let mut listing = Listing::default();
-    for entry in fs::read_dir(path)? {
-        let entry = entry?;
-        match entry.file_name().into_string() {
-            Ok(name) => listing.entries.push((name, Kind::of(entry.file_type()?))),
-            Err(_) => listing.non_utf8.push(entry.path().to_string_lossy().into_owned()),
-        }
-    }
-    listing.entries.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
-    listing.non_utf8.sort_unstable();
-    Ok(listing)
-}
-
-/// Checks that `path` is a directory or a link to one.
-pub(crate) async fn require_directory(path: &Path) -> Result<(), Failure> {
-    let failed = |source| local_failure(path, source);
-    if tokio::fs::metadata(path).await.map_err(failed)?.is_dir() {
-        return Ok(());
-    }
-    Err(failed(io::Error::from(io::ErrorKind::NotADirectory)))
 }

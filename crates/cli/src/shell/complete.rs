@@ -41,8 +41,8 @@ enum ArgumentKind {
 /// Returns the kind of path that `command` expects as its positional argument `number`, counted from 0.
 fn argument_kind(command: &str, number: usize) -> ArgumentKind {
     match (command, number) {
-        ("put" | "append" | "mirror" | "diff", 0) | ("get", 1) => ArgumentKind::Local,
-        ("put" | "append" | "mirror" | "diff", 1) | ("get", 0) => ArgumentKind::Remote,
+        ("put" | "append", 0) | ("get", 1) => ArgumentKind::Local,
+        ("put" | "append", 1) | ("get", 0) => ArgumentKind::Remote,
         (
             "stat" | "migrate" | "replicas" | "fsck" | "cd" | "log" | "restore" | "quota" | "find" | "share"
             | "public" | "truncate" | "watch",

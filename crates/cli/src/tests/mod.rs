@@ -5,7 +5,6 @@ mod cluster;
 mod copy;
 mod fsck;
 mod members;
-mod mirror;
 mod transfer;
 
 use std::fs;
@@ -60,10 +59,6 @@ async fn json(server: &Server, arguments: &[&str]) -> (Exit, Value) {
 
 fn lines(printed: &str) -> Vec<&str> {
     printed.lines().collect()
-}
-
-fn local(root: &TempDir) -> &str {
-    root.path().to_str().unwrap()
 }
 
 // --- Exit codes ---

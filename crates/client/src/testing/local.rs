@@ -30,14 +30,6 @@ pub trait LocalFiles {
         self.local(name)
     }
 
-    /// Writes a/ a/b/ a/b/f1 a/f2 a-b c/, whose order by name differs from their order by path.
-    fn write_small_tree(&self) {
-        for name in ["a/b/f1", "a/f2", "a-b"] {
-            self.write(name, "content is not copied");
-        }
-        fs::create_dir(self.local("c")).unwrap();
-    }
-
     fn read(&self, name: &str) -> String {
         fs::read_to_string(self.directory().join(name)).unwrap()
     }

@@ -13,7 +13,7 @@ pub mod transfers;
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 
 use futures::FutureExt;
@@ -168,13 +168,6 @@ impl Server {
         self.handler.behaviour().asked.clone()
     }
 
-    /// Returns a handle with which another thread can wait for requests to this server.
-    pub fn watch(&self) -> Watch {
-        Watch {
-            handler: self.handler.clone(),
-        }
-    }
-
     /// The number of requests of `rpc`.
     pub fn count(&self, rpc: &str) -> usize {
         self.asked().iter().filter(|asked| asked.rpc == rpc).count()
@@ -191,21 +184,6 @@ impl Server {
     /// Holds requests for paths that begin with `below` until `together` of them wait.
     pub fn gate(&self, below: &str, together: usize) {
         self.handler.behaviour().gate = Some((below.to_string(), together));
-    }
-}
-
-/// A handle for waiting until a server has received certain requests. [`Server::watch`] creates it.
-pub struct Watch {
-    handler: Handler,
-}
-
-impl Watch {
-    /// Blocks until the received requests fulfil `condition`.
-    pub fn wait_until(&self, condition: impl Fn(&[ReceivedRequest]) -> bool) {
-        let mut behaviour = self.handler.behaviour();
-        while !condition(&behaviour.asked) {
-            behaviour = self.handler.new_request.wait(behaviour).unwrap();
-        }
     }
 }
 
@@ -246,8 +224,6 @@ struct Handler {
     cluster: Cluster,
     behaviour: Arc<Mutex<Behaviour>>,
     opened: Arc<Notify>,
-    /// Signalled at every request.
-    new_request: Arc<Condvar>,
 }
 
 impl Handler {
@@ -270,7 +246,6 @@ impl Handler {
             let mut behaviour = self.behaviour();
             let path = path.to_string();
             behaviour.asked.push(ReceivedRequest { rpc, path, id });
-            self.new_request.notify_all();
             let of_rpc = behaviour.of_rpc.clone().filter(|(failing, _)| *failing == rpc);
             let next = of_rpc.map(|(_, fault)| fault);
             next.or_else(|| behaviour.next.pop_front())

@@ -228,7 +228,7 @@ impl Mount {
             (settings.tls.is_some() || environment.security.tls.is_some()).then(|| "security".into());
         let dir = settings.security_dir.or(default);
         settings.security_dir = dir.and_then(|dir| std::path::absolute(dir).ok());
-        Ok(settings.connect(&environment).await?.1)
+        settings.connect(&environment).await
     }
 
     async fn listen(&self) -> Result<Option<TcpListener>, Failure> {
