@@ -120,12 +120,7 @@ async fn report(client: Client, heartbeat: HeartbeatRequest, disk: Arc<Mutex<Dis
         };
         let request = ReportBlocksRequest::new(&heartbeat, &changes);
         sent.fetch_add(request.encoded_len() as u64, Ordering::Relaxed);
-        let answer = client
-            .report_blocks(request)
-            .await
-            .ok()
-            .flatten()
-            .unwrap_or_default();
+        let answer = client.report_blocks(request).await.unwrap_or_default();
         list_from = answer.list_from;
         let has_more = answer.has_more;
         let orders = answer.heartbeat().unwrap_or_default().commands;

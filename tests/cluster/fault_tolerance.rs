@@ -57,7 +57,7 @@ fn store(cluster: &Cluster, path: &str, seed: u64) {
 
 async fn says(client: &Client, line: &str) {
     until(line, EVENTUALLY, async || {
-        let said = fault_tolerance(client).await.ok()??.summary;
+        let said = fault_tolerance(client).await.ok()?.summary;
         (said.starts_with(line) && !said.contains("not confirmed")).then_some(())
     })
     .await;

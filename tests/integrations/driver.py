@@ -97,7 +97,7 @@ class Controller(Driver):
 
 
 class Node(Driver):
-    """`alone`: it has no mounter beside it, as with the chart of 0.5.0."""
+    """`alone`: it has no mounter beside it, and runs the mounts itself."""
 
     def __init__(self, *options, alone=False, **more):
         self.kubelet, self.mounter = servers.local_tree({}), None

@@ -100,9 +100,6 @@ impl Client {
                 .into_iter()
                 .min_by_key(Result::is_err)
             {
-                Some(Err(error)) if error.is_unimplemented() => Err(Error::FailedPrecondition(
-                    "the MetaServers know no followers: upgrade them".to_owned(),
-                )),
                 Some(answer) => Ok(answer?.cluster_id),
                 None => Err(missing_content("GetLeader")),
             }

@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use minfs_proto::admin::Grant;
 use minfs_proto::metadata;
-use minfs_proto::old_servers::OldServers;
 use minfs_security::{Https, Tls, Token};
 use prost::Message;
 use tokio::sync::watch;
@@ -121,8 +120,6 @@ struct Inner {
     /// When the client last requested the list of MetaServers.
     members_asked: Mutex<Instant>,
     last_answer: watch::Sender<Instant>,
-    /// Contains [`LOCATE_EACH`] if a MetaServer recently answered that it does not implement that call.
-    unknown_calls: OldServers,
 }
 
 impl Client {
@@ -178,7 +175,6 @@ impl Client {
                 last_discovery,
                 members_asked: Mutex::new(Instant::now()),
                 last_answer: watch::Sender::new(Instant::now()),
-                unknown_calls: OldServers::default(),
             }),
             options,
         })
@@ -485,10 +481,6 @@ impl Client {
             }
         }
         Ok(headers)
-    }
-
-    pub(super) fn unknown_calls(&self) -> &OldServers {
-        &self.inner.unknown_calls
     }
 
     /// Returns this client's options, for example to create another client with the same settings.

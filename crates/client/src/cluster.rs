@@ -77,16 +77,12 @@ impl Client {
         rpc::heartbeat(self, heartbeat).await
     }
 
-    /// Sends a DataServer's heartbeat with an incremental block report, which lists only the changed blocks. Returns
-    /// `None` if the leader's release does not support incremental reports.
+    /// Sends a DataServer's heartbeat with an incremental block report, which lists only the changed blocks.
     ///
     /// # Errors
     /// Returns [`Error::InvalidArgument`] if the heartbeat has no id or no address.
-    pub async fn report_blocks(&self, report: ReportBlocksRequest) -> Result<Option<ReportBlocksResponse>> {
-        match rpc::report_blocks(self, report).await {
-            Err(error) if error.is_unimplemented() => Ok(None),
-            answer => answer.map(Some),
-        }
+    pub async fn report_blocks(&self, report: ReportBlocksRequest) -> Result<ReportBlocksResponse> {
+        rpc::report_blocks(self, report).await
     }
 
     /// Returns the leader and the followers. Asks one MetaServer after the other until one of them knows a leader.
@@ -205,8 +201,7 @@ impl Client {
     /// is `/`.
     ///
     /// # Errors
-    /// Returns [`Error::NotFound`] if `path` does not exist, [`Error::Denied`] if the user lacks the right, and
-    /// [`Error::Server`] if the server runs release 0.4.0, which lacks this call.
+    /// Returns [`Error::NotFound`] if `path` does not exist, and [`Error::Denied`] if the user lacks the right.
     pub async fn set_past_replicas(&self, path: &str, replicas: u32) -> Result<()> {
         self.change_past_replicas(path, replicas, false).await
     }
@@ -215,8 +210,7 @@ impl Client {
     /// [`Client::set_past_replicas`], it never lowers the factor of a block.
     ///
     /// # Errors
-    /// Returns [`Error::NotFound`] if `path` does not exist, [`Error::Denied`] if the user lacks the right, and
-    /// [`Error::Server`] if the server runs release 0.4.0, which lacks this call.
+    /// Returns [`Error::NotFound`] if `path` does not exist, and [`Error::Denied`] if the user lacks the right.
     pub async fn raise_past_replicas(&self, path: &str, replicas: u32) -> Result<()> {
         self.change_past_replicas(path, replicas, true).await
     }
@@ -240,8 +234,7 @@ impl Client {
     /// cluster is large enough for.
     ///
     /// # Errors
-    /// Returns [`Error::Denied`] if the user lacks the right, and [`Error::Server`] if the server runs release 0.4.0,
-    /// which lacks this call.
+    /// Returns [`Error::Denied`] if the user lacks the right.
     pub async fn erasure_coding(&self) -> Result<GetErasureCodingResponse> {
         rpc::get_erasure_coding(self, GetErasureCodingRequest {}).await
     }
@@ -251,8 +244,8 @@ impl Client {
     /// replication does.
     ///
     /// # Errors
-    /// Returns [`Error::FailedPrecondition`] if the cluster cannot support the scheme, [`Error::Denied`] if the user
-    /// lacks the right, and [`Error::Server`] if the server runs release 0.4.0.
+    /// Returns [`Error::FailedPrecondition`] if the cluster cannot support the scheme, and [`Error::Denied`] if the user
+    /// lacks the right.
     pub async fn set_erasure_coding(&self, scheme: Option<Scheme>) -> Result<()> {
         let scheme = scheme.map(|scheme| scheme.to_string()).unwrap_or_default();
         rpc::set_erasure_coding(self, SetErasureCodingRequest { scheme })
@@ -263,8 +256,8 @@ impl Client {
     /// Sets whether the cluster requires all its servers to be encrypted at rest.
     ///
     /// # Errors
-    /// Returns [`Error::FailedPrecondition`] if a server is not encrypted, [`Error::Denied`] if the user lacks the
-    /// right, and [`Error::Server`] if the server's release lacks this call.
+    /// Returns [`Error::FailedPrecondition`] if a server is not encrypted, and [`Error::Denied`] if the user lacks the
+    /// right.
     pub async fn require_encryption(&self, required: bool) -> Result<()> {
         let request = minfs_proto::admin::RequireEncryptionRequest { required };
         rpc::require_encryption(self, request).await.map(drop)

@@ -12,6 +12,10 @@ use minfs_proto::address::InvalidAddress;
 use minfs_proto::causes::FailureKind;
 use minfs_proto::v1::{Reason, Refusal};
 
+/// The message for a call that the server does not know. Any other gRPC server, such as a DataServer, answers alike.
+const TOO_OLD: &str =
+    "the MetaServer is too old for this request: upgrade it. Or the address is not that of a MetaServer";
+
 /// Why an operation failed. See the [crate documentation](crate#errors) for what to do.
 ///
 /// # Examples
@@ -54,7 +58,7 @@ pub enum Error {
     /// happen.
     #[error("{0}")]
     OutcomeUnknown(String),
-    /// The server reported another error. A retry does not help.
+    /// The server reported another error, or is too old for the request. A retry does not help.
     #[error("server error {code:?}: {message}")]
     Server {
         /// The gRPC status code.
@@ -74,17 +78,6 @@ impl From<Refusal> for Error {
 }
 
 impl Error {
-    /// Returns whether the server has a release that does not know the call.
-    pub fn is_unimplemented(&self) -> bool {
-        matches!(
-            self,
-            Error::Server {
-                code: Code::Unimplemented,
-                ..
-            }
-        )
-    }
-
     /// Converts a gRPC status that will not be retried into an `Error`.
     pub(super) fn answer(status: &Status) -> Self {
         let message = match status.message() {
@@ -99,6 +92,10 @@ impl Error {
             Code::FailedPrecondition => Error::FailedPrecondition(message),
             Code::PermissionDenied | Code::Unauthenticated => Error::Denied(message),
             Code::Unavailable => Error::Unavailable(message),
+            code @ Code::Unimplemented => Error::Server {
+                code,
+                message: TOO_OLD.to_owned(),
+            },
             code => Error::Server { code, message },
         }
     }
@@ -120,8 +117,8 @@ impl Error {
 
     /// Returns why the servers refused the request, or `None` if this error is not a refusal. See [`Self::is_user_mistake`].
     ///
-    /// Servers of earlier releases give the same reasons. If a later release adds a reason, this client returns the
-    /// general reason of the error's variant instead, which is [`Reason::Other`] for [`Error::FailedPrecondition`].
+    /// If a later release adds a reason, this client returns the general reason of the error's variant instead,
+    /// which is [`Reason::Other`] for [`Error::FailedPrecondition`].
     ///
     /// ```
     /// # use minfs_client::{Client, Reason};

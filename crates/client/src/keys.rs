@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use minfs_input::{home, text_file};
-use minfs_proto::admin::{CheckKeyRequest, CheckKeyResponse, GetKeyResponse};
+use minfs_proto::admin::{CheckKeyRequest, CheckKeyResponse};
 
 pub use self::membership::{Membership, PERSON_GROUPS, Verdict, is_person, now_seconds};
 pub use self::temporary::{Holder, Rules, TAG_LENGTH, TemporaryId, TemporaryKey, is_of_sign_on, is_origin};
@@ -284,20 +284,7 @@ impl ClusterKeys {
         } else {
             &self.client.linearizable()
         };
-        match rpc::check_key(client, request).await {
-            Err(error) if error.is_unimplemented() && session.is_empty() => {
-                let GetKeyResponse { user, secret } = client.key(id).await?;
-                Ok(CheckKeyResponse {
-                    user,
-                    secret,
-                    ..CheckKeyResponse::default()
-                })
-            }
-            Err(error) if error.is_unimplemented() => Err(Error::Unavailable(
-                "single sign-on needs newer MetaServers: upgrade them before the gateways".to_owned(),
-            )),
-            found => found,
-        }
+        rpc::check_key(client, request).await
     }
 
     /// Returns whether a person's key counts as unknown. A short-lived key of her own user never does, so that the S3

@@ -46,7 +46,7 @@
 //! | [`Error::Denied`] | the user may not do this | ask an administrator for the right |
 //! | [`Error::Unavailable`] | no server accepted the request; nothing happened | try again later |
 //! | [`Error::OutcomeUnknown`] | the change may have happened | check with [`Client::stat`], then decide |
-//! | [`Error::Server`] | a server has a fault | read the server's log |
+//! | [`Error::Server`] | a server has a fault, or is too old | read the server's log, or upgrade the server |
 //! | [`Error::Address`] | an address is not `host:port` | correct the address |
 //!
 //! Any request can fail because the user lacks a right, the cluster is unavailable or a server has a fault. The
@@ -159,8 +159,6 @@ pub use self::error::Error;
 pub use self::local::{LocalBlock, LocalDataServer};
 pub use self::moment::Moment;
 pub use self::pages::Pages;
-#[doc(hidden)]
-pub use self::retry::until_format_is_raised;
 pub use self::session::{ClusterSettings, Session};
 pub use self::users::NewKey;
 pub use self::watch::Watch;

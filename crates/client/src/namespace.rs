@@ -20,9 +20,6 @@ use super::retry::OperationKind;
 use super::rpc;
 use super::{Error, MAX_OPERATIONS, Reason, Result, legacy_server};
 
-/// The key under which the client remembers that a MetaServer does not implement `LocateEach`.
-const LOCATE_EACH: &str = "LocateEach";
-
 /// A file to locate.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FileToLocate {
@@ -87,7 +84,7 @@ pub(crate) fn has_tickets(block: &Block) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Extent {
     All,
-    /// Only the first page of blocks. Servers that do not support paging return all blocks.
+    /// Only the first page of blocks.
     FirstPage,
 }
 
@@ -160,9 +157,6 @@ impl Client {
     }
 
     /// Returns the attributes of the file, link or directory with the inode in `handle`, even if it has been renamed.
-    ///
-    /// Servers of release 0.3.0 ignore the inode and return the entry at the handle's path, so check the inode of the
-    /// result.
     ///
     /// # Errors
     /// Fails with [`Reason::StaleHandle`] if the inode is gone, and with [`Error::FailedPrecondition`] if the client's
@@ -295,28 +289,9 @@ impl Client {
             inode: file.inode,
             extents: true,
         };
-        let page = rpc::locate_page(self, request);
-        match page.await {
-            // This server does not implement `LocatePage`; during an upgrade, the first page may have come from a newer
-            // server. Locate all blocks instead.
-            Err(error) if error.is_unimplemented() => match self.locate_to_read(file.clone()).await? {
-                LocateResponse {
-                    node: Some(now),
-                    blocks,
-                    ..
-                } if now.version == node.version => Ok(LocatePageResponse {
-                    blocks,
-                    offset: 0,
-                    index: 0,
-                }),
-                _ => Err(refusals::other_version_required(&target.path).into()),
-            },
-            page => {
-                let mut page = page?;
-                self.note_file(&mut page.blocks, &target, file.inode);
-                Ok(page)
-            }
-        }
+        let mut page = rpc::locate_page(self, request).await?;
+        self.note_file(&mut page.blocks, &target, file.inode);
+        Ok(page)
     }
 
     /// Returns `block` with a fresh ticket, for a transfer that outlasts the ticket that authorizes it.
@@ -368,18 +343,10 @@ impl Client {
     ) -> Result<Vec<Result<LocateResponse>>> {
         let mut located = Vec::with_capacity(targets.len());
         while !targets.is_empty() {
-            let knows_the_call = !self.unknown_calls().contains(LOCATE_EACH);
-            if targets.len() > 1 && knows_the_call && !self.options().legacy_server {
-                match self.locate_some(&targets, extent).await {
-                    Err(error) if error.is_unimplemented() => {
-                        self.unknown_calls().add(LOCATE_EACH);
-                    }
-                    results => {
-                        let results = results?;
-                        targets.drain(..results.len());
-                        located.extend(results);
-                    }
-                }
+            if targets.len() > 1 && !self.options().legacy_server {
+                let results = self.locate_some(&targets, extent).await?;
+                targets.drain(..results.len());
+                located.extend(results);
                 continue;
             }
             let each = std::mem::take(&mut targets).into_iter();
@@ -453,10 +420,7 @@ impl Client {
     /// # Errors
     /// Returns [`Error::NotFound`] if the name never existed, or all its versions have expired.
     pub async fn newest_versions(&self, target: impl Into<Target>, count: u32) -> Result<Vec<Version>> {
-        let mut versions = self.versions(target, false, count).await?;
-        // A server of release 0.4.0 ignores `count`, and sends all versions.
-        let older = versions.len().saturating_sub(count as usize);
-        Ok(versions.split_off(if count == 0 { 0 } else { older }))
+        self.versions(target, false, count).await
     }
 
     /// Returns the newest versions of the entry at `target`, oldest first. Starts with `count` versions, and fetches
@@ -476,9 +440,7 @@ impl Client {
                 if count == 0 || versions.len() < count as usize || is_enough(&versions) {
                     return Ok(versions);
                 }
-                // Base the next count on the number received. A server of release 0.4.0, which always sends all
-                // versions, is then asked at most twice.
-                count = u32::try_from(versions.len().saturating_mul(8)).unwrap_or(0);
+                count = count.saturating_mul(8);
             }
         })
     }

@@ -43,9 +43,9 @@ use minfs_proto::{metadata, refusals};
 use tokio::time::Instant;
 use tonic::{Code, ConnectError, Status};
 
+use super::Client;
 use super::error::Error;
 use super::servers::Server;
-use super::{Client, Reason};
 
 const HTTP_PORT: &str =
     "this is the port for S3, or for monitoring: a MetaServer has another one, 9090 by default";
@@ -322,23 +322,5 @@ async fn until_answered(client: &Client, kind: OperationKind, attempt: Attempt<'
             });
         }
         tokio::time::sleep(backoff).await;
-    }
-}
-
-/// Repeats `attempt` for up to `limit` while it fails with [`Reason::FormatNotRaised`]. A new cluster raises its state
-/// format only after it has begun to serve.
-#[doc(hidden)]
-pub async fn until_format_is_raised<T, F>(limit: Duration, attempt: impl Fn() -> F) -> Result<T, Error>
-where
-    F: Future<Output = Result<T, Error>>,
-{
-    let deadline = Instant::now() + limit;
-    loop {
-        match attempt().await {
-            Err(error) if error.reason() == Some(Reason::FormatNotRaised) && Instant::now() < deadline => {
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-            answer => return answer,
-        }
     }
 }

@@ -149,7 +149,6 @@ calls! {
     Read change_data_server(admin::ChangeDataServerRequest) -> admin::ChangeDataServerResponse = ChangeDataServer;
     Read check_stop(admin::CheckStopRequest) -> admin::CheckStopResponse = CheckStop;
     Write change_user(admin::ChangeUserRequest) -> admin::ChangeUserResponse = ChangeUser;
-    Read list_users(admin::ListUsersRequest) -> admin::ListUsersResponse = ListUsers;
     Write add_key(admin::AddKeyRequest) -> admin::AddKeyResponse = AddKey;
     Read get_key(admin::GetKeyRequest) -> admin::GetKeyResponse = GetKey;
     Read find_users(admin::FindUsersRequest) -> admin::FindUsersResponse = FindUsers;

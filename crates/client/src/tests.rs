@@ -470,3 +470,13 @@ async fn an_unreachable_etcd_is_named_in_the_error() {
     let error = Client::connect(source, short_timeouts()).await.unwrap_err();
     std::assert_matches!(&error, Error::Unavailable(message) if message.contains(&dead.addr));
 }
+
+#[tokio::test]
+async fn a_call_that_the_server_does_not_know_says_that_the_server_is_too_old() {
+    let server = Cluster::default().serve();
+    let source = Source::servers(&server.addr).unwrap();
+    let client = Client::connect(source, two_seconds()).await.unwrap();
+    let error = client.erasure_coding().await.unwrap_err();
+    assert!(error.to_string().contains("the MetaServer is too old"), "{error}");
+    assert_eq!(error.kind(), "server");
+}

@@ -5,8 +5,7 @@ use std::fmt;
 use minfs_proto::admin::user_change::Change;
 use minfs_proto::admin::{
     AddKeyRequest, ChangeUserRequest, FindUsersRequest, FindUsersResponse, GetKeyRequest, GetKeyResponse,
-    KeyLabel, ListUsersRequest, Right, SetSignOnRulesRequest, SignInRequest, SignInResponse, User,
-    UserChange,
+    KeyLabel, SetSignOnRulesRequest, SignInRequest, SignInResponse, User, UserChange,
 };
 use minfs_security::Token;
 
@@ -152,28 +151,13 @@ impl Client {
     /// # Errors
     /// Fails as [`Self::users`] does, and if the user to explain does not exist.
     pub async fn find_users(&self, request: FindUsersRequest) -> Result<FindUsersResponse> {
-        match rpc::find_users(self, request.clone()).await {
-            Err(error) if error.is_unimplemented() && request.explain.is_empty() => {
-                let users = rpc::list_users(self, ListUsersRequest {}).await?.users;
-                let mut grants = users.iter().flat_map(|user| &user.grants);
-                let sees_all =
-                    users.is_empty() || grants.any(|it| it.path == "/" && it.right() == Right::Administer);
-                Ok(FindUsersResponse {
-                    sees_all,
-                    ..request.among(users)
-                })
-            }
-            found => found,
-        }
+        rpc::find_users(self, request).await
     }
 
     /// Replaces or compares the cluster's rules of single sign-on. Returns whether the cluster had other rules.
     #[doc(hidden)]
     pub async fn set_sign_on_rules(&self, request: SetSignOnRulesRequest) -> Result<bool> {
-        match rpc::set_sign_on_rules(self, request).await {
-            Err(error) if error.is_unimplemented() => Err(minfs_proto::refusals::format_not_raised().into()),
-            answer => Ok(answer?.differed),
-        }
+        Ok(rpc::set_sign_on_rules(self, request).await?.differed)
     }
 
     /// Has the cluster judge and record a token that this gateway has verified.

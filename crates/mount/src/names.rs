@@ -199,9 +199,7 @@ impl Fs {
             .await
         {
             Ok(Outcome::Created(created)) => (created.inode, Some(0)),
-            // The servers, or the cluster's format, are too old for unnamed files. On `EOPNOTSUPP`, programs fall back
-            // to a named temporary file.
-            Ok(_) | Err(Errno::EINVAL | Errno::EROFS) => return Err(Errno::EOPNOTSUPP),
+            Ok(_) => return Err(Errno::EIO),
             Err(errno) => return Err(errno),
         };
         let attr = attr_of(node.inode, &node);

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use fuser::Errno;
 use futures::future::join_all;
 use minfs_client::proto::v1::{Expected, Time};
-use minfs_client::{Error, Moment, Operation, Outcome, Reason, Session, until_format_is_raised};
+use minfs_client::{Error, Moment, Operation, Outcome, Reason, Session};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -26,9 +26,6 @@ const PIN_AFTER: Duration = Duration::from_secs(1);
 
 /// The longest time that is assumed to pass between the lookup of a file and its `open`.
 const OPEN_WITHIN: Duration = Duration::from_secs(1);
-
-/// How long to wait for a newly started cluster to raise its data format to a version that supports sessions.
-const RAISED_WITHIN: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Default)]
 enum Link {
@@ -109,7 +106,7 @@ impl Fs {
     /// Opens the mount's first session. If the servers refuse, the mount stays read-only until a later attempt
     /// succeeds.
     pub(crate) async fn open_first_session(&self) -> Result<(), Error> {
-        match until_format_is_raised(RAISED_WITHIN, || self.open_session()).await {
+        match self.open_session().await {
             Err(error) if !error.is_user_mistake() => return Err(error),
             Err(error) => log::warn!("the mount is read-only until it gets a session: {error}"),
             Ok(()) => {}

@@ -161,7 +161,7 @@ impl Fs {
         let mut changes = Changes::default();
         if !flags.is_empty() {
             let must_exist = flags.contains(XattrFlags::XATTR_REPLACE);
-            // Check the flags here too, because the servers check them only once the cluster's format is recent enough.
+            // Check the flags here too, because a queued change returns before the servers have checked them.
             match self.node(number).await?.extended.contains_key(&name) {
                 true if flags.contains(XattrFlags::XATTR_CREATE) => return Err(Errno::EEXIST),
                 false if must_exist => return Err(Errno::ENODATA),

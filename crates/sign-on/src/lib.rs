@@ -34,7 +34,7 @@ pub use minfs_client::keys::is_person;
 use minfs_client::keys::{Holder, Rules, TemporaryKey, now_seconds};
 use minfs_client::proto::admin::{SetSignOnRulesRequest, SignInRequest, SignOnRules};
 use minfs_client::proto::metadata::GATEWAY_ITSELF;
-use minfs_client::{Client, Error, NewKey, until_format_is_raised};
+use minfs_client::{Client, Error, NewKey};
 use minfs_daemon::record::{AuditEvent, Author, Recorder};
 use serde_json::{Map, Value};
 use tokio::sync::OnceCell;
@@ -180,8 +180,7 @@ impl SignOn {
     }
 
     async fn store(&self, client: &Client) -> Result<(), Error> {
-        let attempt = || client.set_sign_on_rules(self.request(false));
-        let store = async || until_format_is_raised(STORED_WITHIN, attempt).await.map(drop);
+        let store = async || client.set_sign_on_rules(self.request(false)).await.map(drop);
         self.stored.get_or_try_init(store).await.copied()
     }
 

@@ -35,8 +35,7 @@ node:
   requests: { cpu: 100m, memory: 256Mi }
   nodeSelector: {}
   tolerations: [{ operator: Exists }]
-  # How an upgrade replaces the driver pods. If empty, the chart uses RollingUpdate, or OnDelete as long as Helm finds a
-  # driver of release 0.5.0.
+  # How an upgrade replaces the driver pods. If empty, the chart uses RollingUpdate.
   updateStrategy: ""
   # The image tag for newly created mounter pods. If empty, upgrades keep the tag that the mounters already use.
   mounterTag: ""

@@ -45,15 +45,7 @@ impl Encryption {
         let Some(is_required) = self.rule.map(|rule| rule == Rule::Require) else {
             return show(client, out).await;
         };
-        client
-            .require_encryption(is_required)
-            .await
-            .map_err(|error| match error {
-                error if error.is_unimplemented() => {
-                    Error::FailedPrecondition("the MetaServers know no encryption: upgrade them".to_owned())
-                }
-                other => other,
-            })?;
+        client.require_encryption(is_required).await?;
         // S3 gateways cache this setting, so wait until their cached value has expired.
         tokio::time::sleep(minfs_s3::KNOWN_FOR).await;
         out.result(&json!({"required": is_required}), in_words(is_required));

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use minfs_client::view::{Shortage, fault_tolerance};
-use minfs_client::{Client, Error, until_format_is_raised};
+use minfs_client::{Client, Error};
 use minfs_proto::admin::{CodingProgress, GetErasureCodingResponse, Redundancy};
 use minfs_proto::shards::Scheme;
 use serde_json::json;
@@ -44,28 +44,21 @@ fn parse(text: &str) -> Result<SchemeArgument, String> {
 impl Erasure {
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let Some(SchemeArgument(scheme)) = self.scheme else {
-            return show(client, out, &status_of(client).await?).await;
+            return show(client, out, &client.erasure_coding().await?).await;
         };
         let name = scheme.map(|scheme| scheme.to_string()).unwrap_or_default();
-        // Each attempt reads the status again, because a cluster that has just raised its format offers more schemes.
-        let attempt = || async {
-            let status = status_of(client).await?;
-            if !self.yes && name != status.scheme {
-                let warnings = [
-                    survives_less(&status, &name),
-                    lacks_space(client, &status, scheme).await?,
-                ];
-                let warnings = Vec::from_iter(warnings.into_iter().flatten());
-                if !warnings.is_empty()
-                    && let Err(declined) = confirm(warnings.join(". And ")).await
-                {
-                    return Ok(Err(declined));
-                }
+        let status = client.erasure_coding().await?;
+        if !self.yes && name != status.scheme {
+            let warnings = [
+                survives_less(&status, &name),
+                lacks_space(client, &status, scheme).await?,
+            ];
+            let warnings = Vec::from_iter(warnings.into_iter().flatten());
+            if !warnings.is_empty() {
+                confirm(warnings.join(". And ")).await?;
             }
-            client.set_erasure_coding(scheme).await?;
-            Ok(Ok(status))
-        };
-        let status = until_format_is_raised(client.timeout(), attempt).await??;
+        }
+        client.set_erasure_coding(scheme).await?;
         let mut lines = vec![match status.schemes.iter().find(|known| known.scheme == name) {
             Some(known) => format!(
                 "Erasure coding is {name}. Coded files survive {}.",
@@ -92,15 +85,6 @@ impl Erasure {
         out.result(&json!({"scheme": scheme.map(|_| name)}), lines.join("\n"));
         Ok(Exit::Ok)
     }
-}
-
-async fn status_of(client: &Client) -> Result<GetErasureCodingResponse, Error> {
-    client.erasure_coding().await.map_err(|error| match error {
-        error if error.is_unimplemented() => {
-            Error::FailedPrecondition("the MetaServers know no erasure coding: upgrade them".to_owned())
-        }
-        other => other,
-    })
 }
 
 /// Returns a warning if there is too little space to convert the erasure-coded blocks to `scheme`, or to replicas if
@@ -211,7 +195,7 @@ fn survives(form: &Redundancy) -> String {
 /// Returns a sentence that states how many MetaServers the cluster can lose. Users need that figure too, because shards
 /// are useless without the metadata.
 async fn of_meta_servers(client: &Client) -> Option<String> {
-    let tolerance = fault_tolerance(client).await.ok()?.filter(|it| it.known)?;
+    let tolerance = fault_tolerance(client).await.ok().filter(|it| it.known)?;
     Some(format!(
         "The names survive the loss of {}.",
         count(tolerance.meta_servers, "MetaServer")
@@ -226,10 +210,7 @@ async fn show(client: &Client, out: &mut Output, status: &GetErasureCodingRespon
         out.document(&document);
         return Ok(Exit::Ok);
     }
-    // MetaServers of release 0.5.0 do not send `default_replication`, so it is 0 there.
-    let default = Some(status.default_replication)
-        .filter(|it| *it > 0)
-        .unwrap_or(status.replication);
+    let default = status.default_replication;
     out.line(match &*status.scheme {
         "" => "scheme    off".to_owned(),
         scheme if default != status.replication => format!(

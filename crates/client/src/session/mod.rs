@@ -87,20 +87,13 @@ impl Session {
     /// Opens a session.
     ///
     /// # Errors
-    /// Fails with [`Reason::FormatNotRaised`] if the cluster does not support sessions yet, with
-    /// [`Reason::LimitReached`] if too many sessions are open, and with [`Error::Unavailable`] if no MetaServer answers
-    /// in time.
+    /// Fails with [`Reason::LimitReached`] if too many sessions are open, and with [`Error::Unavailable`] if no
+    /// MetaServer answers in time.
     pub async fn open(client: &Client) -> Result<Session> {
-        let id = match client.change(Operation::OpenSession(OpenSession {})).await {
-            Ok(Outcome::Created(created)) => created.inode,
-            Ok(_) => return Err(missing_content("OpenSession")),
-            // `OpenSession` has no arguments, so "invalid argument" can only mean that the server does not know the
-            // operation.
-            Err(error) if error.is_unimplemented() || matches!(error, Error::InvalidArgument(_)) => {
-                return Err(refusals::format_not_raised().into());
-            }
-            Err(error) => return Err(error),
+        let Outcome::Created(created) = client.change(Operation::OpenSession(OpenSession {})).await? else {
+            return Err(missing_content("OpenSession"));
         };
+        let id = created.inode;
         let request = RenewSessionRequest {
             session: id,
             ..RenewSessionRequest::default()
@@ -152,7 +145,7 @@ impl Session {
     }
 
     /// Subscribes to the session's latest lease renewal, together with the [`Self::clock`] time at which its request
-    /// was sent. The value is `None` while the cluster does not support leases.
+    /// was sent. The value is `None` until the first renewal has arrived.
     pub fn renewals(&self) -> watch::Receiver<Option<(Duration, Renewal)>> {
         self.state.renewals.subscribe()
     }
@@ -191,7 +184,6 @@ impl Session {
     }
 
     /// Queues a change like [`Self::change`], but the servers refuse it unless the conditions in `expected` hold.
-    /// Clusters with an older state format ignore the conditions.
     pub fn change_if(
         &self,
         expected: Expected,

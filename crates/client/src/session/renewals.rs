@@ -42,13 +42,13 @@ impl Stamps {
 }
 
 impl Session {
-    /// Returns how far the leader's clock was ahead of this machine's clock at the last renewal, or 0 if that is unknown.
+    /// Returns how far the leader's clock was ahead of this machine's clock at the last renewal.
     pub fn clock_offset_ms(&self) -> i64 {
         locked(&self.state.stamps).clock_offset_ms
     }
 
     /// Waits up to half a second until this session has a good chance to get the write lease on `directory`, which
-    /// mounts hold [in turn](minfs_leases::turns). Servers of release 0.5.0 answer immediately.
+    /// mounts hold [in turn](minfs_leases::turns).
     pub async fn await_turn(&self, directory: u64, awaits_visitors: bool) {
         let request = RenewSessionRequest {
             session: self.id(),
@@ -92,9 +92,7 @@ impl State {
     }
 
     pub(super) fn publish(&self, sent: Duration, answer: RenewSessionResponse) -> Option<Renewal> {
-        if answer.time_ms != 0 {
-            locked(&self.stamps).clock_offset_ms = answer.time_ms.saturating_sub(crate::moment::now_ms());
-        }
+        locked(&self.stamps).clock_offset_ms = answer.time_ms.saturating_sub(crate::moment::now_ms());
         let answered = &mut locked(&self.stamps).answered;
         answered.truncate(MAX_STAMPS - 1);
         answered.push_back((Instant::now(), answer.stamp));

@@ -67,6 +67,11 @@ impl Handler {
             "GetNodeStatus", _: GetNodeStatusRequest => self.behaviour().status.clone().ok_or_else(unprepared)?;
             "VerifyState", _: VerifyStateRequest => self.behaviour().verification.clone().ok_or_else(unprepared)?;
             "GetUpkeep", _: GetUpkeepRequest, "" => state.upkeep.clone();
+            "GetFaultTolerance", _: GetFaultToleranceRequest => GetFaultToleranceResponse {
+                known: true,
+                summary: "The mock survives no failure.".to_owned(),
+                ..Default::default()
+            };
             "CheckStop", it: CheckStopRequest, it.node => state.stop.clone();
             "ChangeMembers", it: ChangeMembersRequest, format!("+{} -{}", it.add, it.remove) => ChangeMembersResponse {};
             "ChangeDataServer", it: ChangeDataServerRequest, it.data_server => ChangeDataServerResponse {
@@ -111,7 +116,7 @@ impl Handler {
         let operations = Vec::from_iter(operations.iter().flat_map(|it| &it.operation));
         if operations.iter().any(|it| matches!(it, Operation::Put(_))) && !self.cluster.state().takes_contents
         {
-            return Err(Status::invalid_argument("an operation is empty"));
+            return Err(refusals::no_inline_write().into());
         }
         let (rpc, target) = described(operations[0]);
         let lost = self.enter(rpc, &self.path(target), request.metadata()).await?;

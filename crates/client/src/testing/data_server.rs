@@ -54,7 +54,7 @@ struct Held {
     waiting: usize,
     running: usize,
     max_running: usize,
-    /// Whether the server imitates an older release, which supports only one block per call.
+    /// Whether the server imitates the Go DataServer, which supports only one block per call.
     is_old: bool,
     /// The number of blocks in each batched call that the server has received.
     calls: Vec<usize>,
@@ -137,7 +137,7 @@ impl DataServer {
         self.handler.held().read.clone()
     }
 
-    /// Makes the server reject batched calls, like an older release.
+    /// Makes the server reject batched calls, like the Go DataServer.
     pub fn becomes_old(&self) {
         self.handler.held().is_old = true;
     }
@@ -255,12 +255,12 @@ impl DataHandler {
         }
     }
 
-    /// Records the size of a batched call from a client. Fails with UNIMPLEMENTED if the mock imitates an older
-    /// release.
+    /// Records the size of a batched call from a client. Fails with UNIMPLEMENTED if the mock imitates the Go
+    /// DataServer.
     fn begin_call(&self, blocks: usize, from_client: bool) -> Result<(), Status> {
         let mut held = self.held();
         if held.is_old {
-            return Err(Status::unimplemented("an older release"));
+            return Err(Status::unimplemented("as the Go DataServer"));
         }
         if from_client {
             held.calls.push(blocks);
@@ -375,7 +375,7 @@ impl Blocks for DataHandler {
         &self,
         _: Request<minfs_proto::blocks::GetChecksumsRequest>,
     ) -> Answer<minfs_proto::blocks::GetChecksumsResponse> {
-        Err(Status::unimplemented("as in the release 0.4.0"))
+        Err(Status::unimplemented("as the Go DataServer"))
     }
 
     async fn write(&self, request: Request<Streaming<WriteRequest>>) -> Answer<WriteResponse> {

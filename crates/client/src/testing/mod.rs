@@ -44,8 +44,6 @@ pub enum Fault {
     Hang,
     /// The response is the status INTERNAL.
     Broken,
-    /// The mock responds with UNIMPLEMENTED, as a server of an older release does.
-    UnknownCall,
 }
 
 /// A request that a server received. For a `Change` request, `rpc` is the name of its first operation.
@@ -267,7 +265,6 @@ impl Handler {
             Some(Fault::Overloaded) => Err(Status::resource_exhausted("the queue is full")),
             Some(Fault::Lost) => Err(unknown_outcome()),
             Some(Fault::Broken) => Err(Status::internal("told to fail")),
-            Some(Fault::UnknownCall) => Err(Status::unimplemented("an older release")),
             Some(Fault::Hang) => std::future::pending().await,
         }
     }

@@ -33,8 +33,7 @@ pub struct State {
     pub block_size: i64,
     /// The maximum file size in bytes. Larger allocations are refused.
     pub max_file_size: u64,
-    /// Whether the mock MetaServers accept the content of small files inline, in a `Put` operation. Servers of release
-    /// 0.2.0 do not.
+    /// Whether the mock MetaServers accept the content of small files inline, in a `Put` operation.
     pub takes_contents: bool,
     /// The prepared responses to `CheckFiles`, keyed by the request's `after`. The following fields are prepared
     /// responses, too.

@@ -160,12 +160,11 @@ async fn moment_to_copy(client: &Client, path: &str) -> Result<Option<Moment>> {
     let Some((deleted, last)) = deleted_directory(client, path).await? else {
         return Ok(None);
     };
-    let at = match refill(client, &last, true).await {
-        // Release 0.6.0 does not list what was deleted in a deleted directory.
-        Err(Error::NotFound(_)) => return Ok(None),
-        Ok(deletion) if deletion.has_later_write => return Ok(None),
-        deletion => deletion?.began,
-    };
+    let deletion = refill(client, &last, true).await?;
+    if deletion.has_later_write {
+        return Ok(None);
+    }
+    let at = deletion.began;
     let then = client.at(at);
     // If a directory above has been renamed since, the path meant something else at that moment.
     if then.find(deleted).await?.map(|it| it.inode) != last.node.map(|it| it.inode) {

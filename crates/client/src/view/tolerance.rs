@@ -34,27 +34,24 @@ pub struct FaultTolerance {
     pub age_ms: u64,
 }
 
-/// Asks the leader which failures the cluster can survive. Returns `None` if the leader runs release 0.4.0 or older.
+/// Asks the leader which failures the cluster can survive.
 ///
 /// # Errors
 /// Returns [`crate::Error::Denied`] if the user lacks the right, and [`crate::Error::Unavailable`] if the leader does not
 /// answer in time.
-pub fn fault_tolerance(client: &Client) -> BoxFuture<'_, Result<Option<FaultTolerance>>> {
+pub fn fault_tolerance(client: &Client) -> BoxFuture<'_, Result<FaultTolerance>> {
     Box::pin(async move {
-        match rpc::get_fault_tolerance(client, GetFaultToleranceRequest {}).await {
-            Ok(answer) => Ok(Some(FaultTolerance {
-                known: answer.known,
-                zones: answer.zones,
-                hosts: answer.hosts,
-                disks: answer.disks,
-                meta_servers: answer.meta_servers,
-                at_risk: answer.at_risk,
-                summary: answer.summary,
-                age_ms: answer.age_ms,
-            })),
-            Err(error) if error.is_unimplemented() => Ok(None),
-            Err(error) => Err(error),
-        }
+        let answer = rpc::get_fault_tolerance(client, GetFaultToleranceRequest {}).await?;
+        Ok(FaultTolerance {
+            known: answer.known,
+            zones: answer.zones,
+            hosts: answer.hosts,
+            disks: answer.disks,
+            meta_servers: answer.meta_servers,
+            at_risk: answer.at_risk,
+            summary: answer.summary,
+            age_ms: answer.age_ms,
+        })
     })
 }
 

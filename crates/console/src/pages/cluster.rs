@@ -121,7 +121,7 @@ pub(crate) async fn cluster(visit: &Visit) -> Result<Response> {
         let of_user = visit.client().clone();
         let check = async move { Ok((view::check_files(&of_user, "", PROBLEMS).await?, Time::now())) };
         let of_user = visit.client().clone();
-        let survey = async move { view::fault_tolerance(&of_user).await.ok().flatten() };
+        let survey = async move { view::fault_tolerance(&of_user).await.ok() };
         (fsck, tolerance) = tokio::join!(
             console
                 .fsck

@@ -109,11 +109,7 @@ impl BlockStates {
                 let is_intact = |size: &BlockSize| size.inverted_crc32c == size.crc32c.map(|crc32c| !crc32c);
                 Some(sizes).filter(|sizes| sizes.len() == blocks.len() && sizes.iter().all(is_intact))
             }
-            // An old MetaServer that lacks this call allows overwriting in place, so treat every block as open for
-            // writing.
-            Err(error) if error.is_unimplemented() || knows_nothing(&error) => {
-                Some(vec![BlockSize::default(); blocks.len()])
-            }
+            Err(error) if knows_nothing(&error) => Some(vec![BlockSize::default(); blocks.len()]),
             Err(error) => {
                 log::debug!("the state of {} blocks is unknown: {error}", blocks.len());
                 None

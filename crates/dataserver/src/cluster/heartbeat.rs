@@ -352,7 +352,7 @@ impl HeartbeatSender {
 
             ..ReportBlocksRequest::new(&self.heartbeat(space, failure), &changes)
         };
-        let answer = client.report_blocks(request).await;
+        let answer = client.report_blocks(request).await.map(Some);
         let Some(answer) = answer.inspect_err(|_| self.store.disk().report_again(&changes))? else {
             reporting.old.add(LEADER);
             return Ok(None);

@@ -1,6 +1,6 @@
 //! Builds blocks that are not stored in one piece: patched blocks and erasure-coded blocks.
 //!
-//! Current clients read the parts of such blocks themselves. Older clients can only ask a DataServer for a whole block,
+//! Current clients read the parts of such blocks themselves. Old clients can only ask a DataServer for a whole block,
 //! so `service` assembles it for them here. `orders` also calls this module, to create shards and replicas for the
 //! leader.
 //!
@@ -137,9 +137,6 @@ impl Assembler {
             }
             Err(Error::NotFound(why)) => Err(Status::not_found(why)),
             Err(Error::Denied(why)) => Err(Status::permission_denied(why)),
-            Err(error) if error.is_unimplemented() => {
-                Err(Status::unimplemented("the MetaServers cannot locate blocks"))
-            }
             Err(error) => Err(Status::unavailable(format!(
                 "block {id} cannot be located: {error}"
             ))),

@@ -64,9 +64,9 @@ struct LockOrdering {
     /// Set after an interrupted request. The servers' record of our locks may then differ from `holders`, until all
     /// locks are released.
     is_unsure: bool,
-    /// The cached result of asking the servers for other sessions' locks, one for `fcntl` and one for `flock`: the
-    /// write lease for which the result is valid, and `true` if there were no such locks.
-    tested: [Option<(Writing, bool)>; 2],
+    /// The write lease under which the servers have reported no locks of other sessions: one for `fcntl`, and one for
+    /// `flock`.
+    tested: [Option<Writing>; 2],
 }
 
 impl LockOrdering {
@@ -134,10 +134,7 @@ impl File {
         let Some(writing) = fs.leases.writing(session, &file).filter(|_| are_few) else {
             return false;
         };
-        // Servers of version 0.5.0 also report this session's own locks as conflicts. So do not repeat the test while
-        // other programs on this mount hold locks.
-        let has_others = locked(&self.locks.holders).others(lock).next().is_some();
-        if !tested.is_some_and(|(under, is_alone)| under == writing && (is_alone || has_others)) {
+        if *tested != Some(writing) {
             let mut any = Lock {
                 start: 0,
                 end: END,
@@ -146,12 +143,12 @@ impl File {
                 ..lock.clone()
             };
             any.set_mode(LockMode::Exclusive);
-            *tested = Some((writing, send(session, &any).await == Ok(None)));
-        }
-        if *tested != Some((writing, true)) {
-            fs.leases
-                .note_foreign_lock(file.target.unwrap_or_default().directory);
-            return false;
+            if send(session, &any).await != Ok(None) {
+                fs.leases
+                    .note_foreign_lock(file.target.unwrap_or_default().directory);
+                return false;
+            }
+            *tested = Some(writing);
         }
         fs.leases.queue_lock(session, writing, lock)
     }

@@ -247,7 +247,7 @@ impl Fs {
         } else {
             patiently(|| client.stat_link(address.target.clone())).await
         };
-        // Check the inode, because older servers return whichever file has this name at the moment.
+        // Check the inode, because a lookup by name returns whichever file has this name at the moment.
         let node = Some(node.map_err(gone)?).filter(|node| node.inode == address.inode);
         node.inspect(|node| self.leases.keep(address, node, asked))
             .ok_or(Errno::ESTALE)

@@ -106,8 +106,7 @@ impl Leases {
             {
                 return;
             }
-            // Back off between attempts. With servers of version 0.5.0, `await_turn` returns immediately, and each
-            // attempt costs a Raft log entry.
+            // Back off between attempts, because `await_turn` can return early, and each attempt costs a Raft log entry.
             tokio::time::sleep_until((asked + ((asked - began) / 4).clamp(PAUSE, 10 * PAUSE)).into()).await;
         }
     }

@@ -32,14 +32,11 @@ mod version;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::BoxFuture;
+use minfs_client::Error;
 use minfs_client::files::{Files, TransferOptions};
-use minfs_client::proto::imported::Imported;
 use minfs_client::proto::object_keys::{is_bucket_name, key_of};
-use minfs_client::proto::v1::{Condition, DeleteObject};
-use minfs_client::{Error, Operation, Reason, until_format_is_raised};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
@@ -190,7 +187,6 @@ why: "the source does not list this bucket any more, but MinFS still serves it: 
         further: BTreeSet<String>,
     ) -> BoxFuture<'a, minfs_client::Result<()>> {
         Box::pin(async move {
-            self.check_format().await?;
             match self.copy_bucket(name, further).await {
                 Err(error) if error.is_unanswered() || error.ends_the_run() => Err(error.into()),
                 Err(error) => {
@@ -203,46 +199,6 @@ why: "the source does not list this bucket any more, but MinFS still serves it: 
                 Ok(()) => Ok(()),
             }
         })
-    }
-
-    /// Fails unless the MetaServers store the records of an import. The condition keeps the probes from changing anything.
-    async fn check_format(&self) -> minfs_client::Result<()> {
-        let probe = |imported| {
-            self.session
-                .client()
-                .change(Operation::DeleteObject(DeleteObject {
-                    bucket: Some("/".into()),
-                    key: "import".to_owned(),
-                    condition: Some(Condition { version: 1 }),
-                    imported,
-                }))
-        };
-        let record = Imported {
-            stamp: 0,
-            modified_ms: 0,
-            memo: "",
-            id: "",
-        };
-        let answer = until_format_is_raised(Duration::from_secs(10), || probe(record.bytes())).await;
-        let is_raised = match answer {
-            Err(error @ (Error::Unavailable(_) | Error::OutcomeUnknown(_))) => return Err(error),
-            Err(error @ Error::Denied(_)) if error.reason() != Some(Reason::PermissionDenied) => {
-                return Err(error);
-            }
-            answer => answer.err().and_then(|error| error.reason()) != Some(Reason::FormatNotRaised),
-        };
-        // Release 0.6.0 ignores the record, so it does not refuse a wrong one.
-        if !is_raised
-            || !matches!(
-                probe(vec![0]).await,
-                Err(Error::InvalidArgument(_) | Error::Denied(_))
-            )
-        {
-            return Err(Error::FailedPrecondition(
-                "an import needs MetaServers that are newer than release 0.6.0".to_owned(),
-            ));
-        }
-        Ok(())
     }
 
     async fn copy_bucket(&mut self, name: &str, further: BTreeSet<String>) -> Result<()> {

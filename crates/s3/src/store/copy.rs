@@ -209,10 +209,8 @@ pub(crate) async fn compose_of(
     let of_version = compose(Moment::of_version(stored_at(&source.node)));
     match compose_with(session, vec![of_version], then.clone()).await {
         // Fall back to the current file, and require that it is unchanged. Addressing a version fails if the key is a
-        // symbolic link, or while the MetaServers are being upgraded and do not support versions yet.
-        Err(failure)
-            if is_present && matches!(failure.reason(), Some(Reason::NotFound | Reason::FormatNotRaised)) =>
-        {
+        // symbolic link.
+        Err(failure) if is_present && failure.reason() == Some(Reason::NotFound) => {
             let steps = vec![
                 require(&source.path, source.node.version),
                 compose(Moment::PRESENT),

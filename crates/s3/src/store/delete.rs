@@ -200,9 +200,8 @@ async fn deleted(
             Some(Reason::ConditionFailed) => return Err(StoreError::ConditionFailed),
             Some(Reason::NotFound) => return Err(StoreError::NoSuchBucket(bucket.to_owned())),
             Some(Reason::NotADirectory) if session.pinned.is_some() => return Err(failure.into()),
-            // Fall back to a delete by path if the path contains a symbolic link, or if the MetaServers are being
-            // upgraded and do not support `DeleteObject` yet.
-            Some(Reason::NotADirectory | Reason::FormatNotRaised) => {
+            // Fall back to a delete by path if the path contains a symbolic link.
+            Some(Reason::NotADirectory) => {
                 delete_by_path(session, bucket, key, version).await?;
                 None
             }

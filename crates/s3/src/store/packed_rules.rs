@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::rules::RawRules;
 
-/// Rules up to this size stay plain, so that gateways of release 0.6.0 can read them.
+/// Rules up to this size are stored as plain JSON, and larger ones are compressed.
 const MAX_PLAIN: usize = 16 << 10;
 
 const MAX_UNPACKED: u64 = 4 << 20;

@@ -80,12 +80,3 @@ volumeMounts:
 {{- define "csi.unprivileged" -}}
 securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }
 {{- end }}
-
-{{/* Not empty while a driver of the release 0.5.0 runs. Its mounts are in its own container, so no upgrade may replace it. */}}
-{{- define "csi.hasOldDrivers" }}
-{{- $wanted := include "csi.labels" (list . "node") | fromYaml }}
-{{- range (lookup "v1" "Pod" .Release.Namespace "").items }}
-{{- $labels := .metadata.labels | default dict }}
-{{- if and .spec.hostPID (deepEqual $labels (merge (dict) $wanted $labels)) }}{{ .spec.nodeName }} {{ end }}
-{{- end }}
-{{- end }}

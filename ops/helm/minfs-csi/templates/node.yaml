@@ -33,7 +33,7 @@ metadata:
   name: {{ $name }}
   labels: {{- include "csi.labels" $c | nindent 4 }}
 spec:
-  updateStrategy: { type: {{ .Values.node.updateStrategy | default (ternary "RollingUpdate" "OnDelete" (empty (include "csi.hasOldDrivers" .))) }} }
+  updateStrategy: { type: {{ .Values.node.updateStrategy | default "RollingUpdate" }} }
   selector:
     matchLabels: {{- include "csi.labels" $c | nindent 6 }}
   template:

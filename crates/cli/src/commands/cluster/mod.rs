@@ -68,7 +68,7 @@ impl Cluster {
         }
         let view = view::cluster(client).await;
         let tolerance = match view.data_servers {
-            Some(_) => view::fault_tolerance(client).await.ok().flatten(),
+            Some(_) => view::fault_tolerance(client).await.ok(),
             None => None,
         };
         let notices = view.advice.iter().map(|advice| printable(&advice.to_string()));

@@ -105,11 +105,6 @@ pub(super) async fn read_all(
     });
     let mut content = ReadSummary::default();
     while let Some((page, _)) = pages.next(client).await? {
-        let counts = page.counts.unwrap_or_default();
-        if (page.problems.len() as u64) < counts.files.saturating_sub(counts.being_written) {
-            let why = "the leader does not list the files for --deep: upgrade the MetaServers";
-            return Err(Error::FailedPrecondition(why.to_owned()).into());
-        }
         let verified = page.problems.iter().map(async |file| {
             let ((target, at), name) = (place_of(file), label(&FileReport::from(file)));
             progress.name(&printable(&name));

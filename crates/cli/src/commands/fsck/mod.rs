@@ -89,8 +89,8 @@ impl Fsck {
         }
         // Ask for the fault tolerance last, so that it reflects any damage that the deep read has found.
         let mut tolerance = fault_tolerance(client, patience).await?;
-        if let (Some(content), Some(tolerance)) = (&content, &mut tolerance) {
-            content.correct(tolerance);
+        if let Some(content) = &content {
+            content.correct(&mut tolerance);
         }
         let verdict = content
             .iter()
@@ -113,15 +113,11 @@ impl Fsck {
             content
                 .iter()
                 .for_each(|content| document["deep"] = json!(content));
-            tolerance
-                .iter()
-                .for_each(|found| document["fault_tolerance"] = json!(found));
+            document["fault_tolerance"] = json!(tolerance);
             out.document(&document);
         } else {
             out.line(printable(&headline));
-            tolerance
-                .iter()
-                .for_each(|found| out.line(printable(&found.to_string())));
+            out.line(printable(&tolerance.to_string()));
             print_files(out, &result);
             content.iter().for_each(|content| content.print(out));
             if matches!(verdict, Verdict::Missing(_))
@@ -173,12 +169,13 @@ async fn upkeep(client: &Client, begun: Instant, are_whole: bool) -> Result<GetU
 
 /// Returns the cluster's fault tolerance, waiting up to `patience` for a result that the leader computed after this
 /// call began. That computation takes about as long as checking all files.
-async fn fault_tolerance(client: &Client, patience: Duration) -> Result<Option<FaultTolerance>, Failure> {
+async fn fault_tolerance(client: &Client, patience: Duration) -> Result<FaultTolerance, Failure> {
     let begun = Instant::now();
     loop {
-        let (waited, found) = (begun.elapsed(), view::fault_tolerance(client).await?);
-        let is_new = |found: &FaultTolerance| found.known && Duration::from_millis(found.age_ms) <= waited;
-        if found.as_ref().is_none_or(is_new) || begun.elapsed() > patience {
+        let waited = begun.elapsed();
+        let found = view::fault_tolerance(client).await?;
+        let is_new = found.known && Duration::from_millis(found.age_ms) <= waited;
+        if is_new || begun.elapsed() > patience {
             return Ok(found);
         }
         tokio::time::sleep(Duration::from_millis(100)).await;

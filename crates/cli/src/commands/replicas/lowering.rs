@@ -41,9 +41,9 @@ pub(super) async fn verify(
         let (files, servers) = match pages.next(client).await {
             Ok(Some((page, _))) => (page.problems, client.upkeep().await?.data_servers),
             Ok(None) => break,
-            // Only an administrator of / may use this request. For other users and older servers, verify just the
-            // current files, without the history.
-            Err(error) if error.is_unimplemented() || matches!(error, Error::Denied(_)) => {
+            // Only an administrator of / may use this request. For other users, verify just the current files,
+            // without the history.
+            Err(Error::Denied(_)) => {
                 is_last = true;
                 let files = super::info(client, path).await?.files;
                 (files.into_iter().map(described).collect(), Vec::new())

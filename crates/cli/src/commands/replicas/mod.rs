@@ -129,20 +129,11 @@ async fn set(client: &Client, out: &mut Output, path: &str, replicas: u32) -> Re
     }
     // Change the history last, so that it includes any file that was replaced while this command ran.
     batch.send().await?;
-    let past = match has_read_past {
-        true => client.set_past_replicas(path, replicas).await,
-        false => {
-            out.note("versions, snapshots and the history get no lower factor: only an administrator of / can check them first");
-            client.raise_past_replicas(path, replicas).await
-        }
-    };
-    match past {
-        Err(error) if error.is_unimplemented() => {
-            out.remark(
-                "versions and snapshots keep their replicas: repeat this when the MetaServers are upgraded",
-            );
-        }
-        done => done?,
+    if has_read_past {
+        client.set_past_replicas(path, replicas).await?;
+    } else {
+        out.note("versions, snapshots and the history get no lower factor: only an administrator of / can check them first");
+        client.raise_past_replicas(path, replicas).await?;
     }
     batch.finish(out).await
 }

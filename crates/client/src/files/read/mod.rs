@@ -117,9 +117,6 @@ impl Files {
     /// Opens the file with the inode in `handle` for reading, even if the file has been renamed. Further blocks are
     /// located on demand, also by inode.
     ///
-    /// Servers of release 0.3.0 ignore the inode and open the file at the handle's path, so check the inode of the
-    /// result.
-    ///
     /// # Errors
     /// Returns [`TransferError::Meta`] if the file is missing or is a directory. The reason is
     /// [`Reason::StaleHandle`](crate::Reason::StaleHandle) if the inode is gone.

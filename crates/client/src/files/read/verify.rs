@@ -211,12 +211,7 @@ impl Verifier {
                 crc32c,
                 guard: block_id ^ u64::from(crc32c),
             };
-            match crate::rpc::seal_block(&self.files.client, request).await {
-                // Release 0.6.0 keeps no checksums of blocks, and deletes a wrong replica without one.
-                Ok(_) => {}
-                Err(error) if error.is_unimplemented() => {}
-                Err(error) => return Err(error),
-            }
+            crate::rpc::seal_block(&self.files.client, request).await?;
         }
         Ok(())
     }

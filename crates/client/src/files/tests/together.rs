@@ -38,18 +38,14 @@ async fn small_files_share_requests_and_calls() {
 }
 
 #[tokio::test]
-async fn servers_of_the_release_before_get_one_file_and_one_block_at_a_time() {
+async fn old_data_servers_get_one_block_at_a_time() {
     let test = TestCluster::busy().await;
-    test.meta.fail_rpc("LocateEach", Fault::UnknownCall);
     test.data.iter().for_each(DataServer::becomes_old);
     let files = many(20);
     for stored in test.put_all(&files).await {
         assert_eq!(stored.unwrap().under_replicated_blocks, 0);
     }
     assert_same(&files, test.read_all(&files).await);
-    assert_same(&files, test.read_all(&files).await);
-    assert_eq!(test.meta.count("LocateEach"), 1, "it is not tried again soon");
-    assert_eq!(test.meta.count("Locate"), 40);
     assert_eq!(
         test.data
             .iter()

@@ -142,7 +142,7 @@ impl Files {
                 }
             };
             let version = match (version, &written.inline) {
-                (Err(error), Some(data)) if takes_no_content(&error) => {
+                (Err(error), Some(data)) if error.reason() == Some(Reason::InlineRefused) => {
                     let mut blocks = upload(Arc::new(self.clone()), commit, data.clone()).await?;
                     blocks.md5.clone_from(&written.md5);
                     let committed = self.publish(commit, &blocks).await?;
@@ -207,15 +207,4 @@ fn operation(commit: &Commit, written: &Written, condition: Option<Condition>) -
             condition,
         })),
     }
-}
-
-/// Returns whether `error` may mean only that the MetaServers refuse inline content, so that writing to DataServers
-/// could still succeed.
-fn takes_no_content(error: &Error) -> bool {
-    // A server of release 0.2.0 rejects `Put` as an invalid argument. If the request really is invalid, the fallback
-    // through DataServers reports that, too.
-    matches!(
-        error.reason(),
-        Some(Reason::InlineRefused | Reason::FormatNotRaised | Reason::InvalidArgument | Reason::Other)
-    )
 }

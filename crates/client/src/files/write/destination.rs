@@ -2,7 +2,7 @@
 //!
 //! The servers normally follow a symbolic link at the name that is written. A tree copy must never follow one, even if
 //! the link appears during the upload. The commit therefore includes a guard, which the servers apply in the same Raft
-//! log entry. The guard uses existing operations, because older servers would ignore a new "do not follow" field.
+//! log entry.
 //!
 //! | expected at the destination | the request |
 //! |---|---|

@@ -33,7 +33,7 @@ const BATCH: usize = 16 << 20;
 const LARGE_FILE: u64 = 4 << 30;
 
 /// The maximum number of separate ranges in a batch, in total and within one block. Each range can add two extents to a
-/// patched block, which is limited to 128 extents before format 15.
+/// patched block, and the servers limit their number.
 const MAX_RANGES: usize = 256;
 const MAX_RANGES_OF_BLOCK: usize = 60;
 
