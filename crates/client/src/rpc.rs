@@ -124,8 +124,6 @@ calls! {
     Read stat_version(v1::StatVersionRequest) -> v1::ObjectVersion = StatVersion;
     Read list_snapshots(v1::ListSnapshotsRequest) -> v1::ListSnapshotsResponse = ListSnapshots;
 
-    Write create_node(dfs::CreateNodeRequest) -> dfs::SimpleResponse = CreateNode;
-    Write finalize_write(dfs::FinalizeWriteRequest) -> dfs::SimpleResponse = FinalizeWrite;
     Read get_node_info(dfs::GetNodeInfoRequest) -> dfs::GetNodeInfoResponse = GetNodeInfo;
     Read list_directory(dfs::ListDirectoryRequest) -> dfs::ListDirectoryResponse = ListDirectory;
     Read get_block_locations(dfs::GetBlockLocationsRequest) -> dfs::GetBlockLocationsResponse = GetBlockLocations;

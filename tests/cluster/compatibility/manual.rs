@@ -69,7 +69,7 @@ async fn write_on_a_condition(files: &Files, directory: u64, condition: Conditio
 async fn read(files: &Files) -> Result<usize> {
     let mut file: Opened = files.open("/reports/june.csv").await?;
     let footer = file.read_at(file.node().size.saturating_sub(4096), 4096).await?;
-    tokio::io::copy(&mut file, &mut tokio::io::stdout()).await?;
+    tokio::io::copy(&mut file, &mut tokio::io::sink()).await?;
     Ok(footer.len())
 }
 

@@ -38,15 +38,6 @@ impl Kind {
             RemoteKind::Symlink => Kind::Symlink,
         }
     }
-
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Kind::Directory => "directory",
-            Kind::File => "file",
-            Kind::Symlink => "symlink",
-            Kind::Special => "special file",
-        }
-    }
 }
 
 /// The entries that a command skipped because of their type, or because their names are not UTF-8.
