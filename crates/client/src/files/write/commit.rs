@@ -142,7 +142,7 @@ impl Files {
                 }
             };
             let version = match (version, &written.inline) {
-                (Err(error), Some(data)) if error.reason() == Some(Reason::InlineRefused) => {
+                (Err(error), Some(data)) if takes_no_content(&error) => {
                     let mut blocks = upload(Arc::new(self.clone()), commit, data.clone()).await?;
                     blocks.md5.clone_from(&written.md5);
                     let committed = self.publish(commit, &blocks).await?;
@@ -207,4 +207,15 @@ fn operation(commit: &Commit, written: &Written, condition: Option<Condition>) -
             condition,
         })),
     }
+}
+
+/// Returns whether `error` may mean only that the MetaServers refuse inline content, so that writing to DataServers
+/// could still succeed.
+fn takes_no_content(error: &Error) -> bool {
+    // Content that is larger than the cluster's block size is an invalid argument. If the request really is invalid,
+    // the fallback through DataServers reports that, too.
+    matches!(
+        error.reason(),
+        Some(Reason::InlineRefused | Reason::InvalidArgument)
+    )
 }
