@@ -108,6 +108,7 @@ async fn the_text_output_names_problems_and_what_to_do() {
     assert_eq!(exit, Exit::Differences);
     let expected = "\
 DATA MISSING: 1 file cannot be read completely
+The mock survives no failure.
 
 13 files, 24 blocks, 1024 bytes
          9 healthy

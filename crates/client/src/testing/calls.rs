@@ -49,6 +49,7 @@ impl Handler {
         calls! { self, request, state;
             "Stat", it: StatRequest, self.path(&it.target) => state.get(&it.target)?.0;
             "Locate", it: LocateRequest, self.path(&it.target) => locate(state, it)?;
+            "LocatePage", it: LocatePageRequest, self.path(&it.target) => locate_page(state, it)?;
             "LocateEach", it: LocateEachRequest, "" => locate_each(state, it);
 
             // These calls imitate the earlier Go server, which returns no MD5 and lists DataServers at `0.0.0.0`.
@@ -209,6 +210,18 @@ fn locate(state: &mut State, asked: &LocateRequest) -> Result<LocateResponse, St
         block_size: state.block_size as u64,
         replication: state.replication as u32,
         ..LocateResponse::default()
+    })
+}
+
+/// Returns all blocks as one page, unless the file has changed.
+fn locate_page(state: &mut State, asked: &LocatePageRequest) -> Result<LocatePageResponse, Status> {
+    let (node, blocks) = state.get(&asked.target)?;
+    if node.version != asked.version {
+        return Err(refusals::other_version_required(&node.name).into());
+    }
+    Ok(LocatePageResponse {
+        blocks,
+        ..LocatePageResponse::default()
     })
 }
 
