@@ -46,7 +46,7 @@
 //! | [`Error::Denied`] | the user may not do this | ask an administrator for the right |
 //! | [`Error::Unavailable`] | no server accepted the request; nothing happened | try again later |
 //! | [`Error::OutcomeUnknown`] | the change may have happened | check with [`Client::stat`], then decide |
-//! | [`Error::Server`] | a server has a fault | read the server's log |
+//! | [`Error::Server`] | a server has a fault, or is too old | read the server's log, or upgrade the server |
 //! | [`Error::Address`] | an address is not `host:port` | correct the address |
 //!
 //! Any request can fail because the user lacks a right, the cluster is unavailable or a server has a fault. The
@@ -108,9 +108,6 @@ pub mod direct_writes;
 mod endpoints;
 mod error;
 pub mod files;
-#[deprecated(note = "use the crate minfs-client")]
-#[doc(hidden)]
-pub mod first_release;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod gather;
@@ -162,49 +159,9 @@ pub use self::error::Error;
 pub use self::local::{LocalBlock, LocalDataServer};
 pub use self::moment::Moment;
 pub use self::pages::Pages;
-#[doc(hidden)]
-pub use self::retry::until_format_is_raised;
 pub use self::session::{ClusterSettings, Session};
 pub use self::users::NewKey;
 pub use self::watch::Watch;
 
 /// The result of every operation of the client.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
-
-/// Tests the API compatibility check. A program written for the last release still compiles if an item is added:
-///
-/// ```no_run
-/// mod program {
-///     mod minfs_client {
-///         pub use ::minfs_client::*;
-///         pub fn planted() {}
-///     }
-///     include!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/cluster/compatibility/client_api.rs"));
-/// }
-/// ```
-///
-/// The program does not compile if a function becomes private:
-///
-/// ```compile_fail,E0603
-/// mod program {
-///     mod minfs_client {
-///         pub use ::minfs_client::*;
-///         fn host_port() {}
-///     }
-///     include!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/cluster/compatibility/client_api.rs"));
-/// }
-/// ```
-///
-/// The program does not compile if an item changes its type:
-///
-/// ```compile_fail,E0308
-/// mod program {
-///     mod minfs_client {
-///         pub use ::minfs_client::*;
-///         pub const MAX_OPERATIONS: u32 = 1000;
-///     }
-///     include!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/cluster/compatibility/client_api.rs"));
-/// }
-/// ```
-#[cfg(doctest)]
-mod planted_breaks {}

@@ -124,8 +124,6 @@ calls! {
     Read stat_version(v1::StatVersionRequest) -> v1::ObjectVersion = StatVersion;
     Read list_snapshots(v1::ListSnapshotsRequest) -> v1::ListSnapshotsResponse = ListSnapshots;
 
-    Write create_node(dfs::CreateNodeRequest) -> dfs::SimpleResponse = CreateNode;
-    Write finalize_write(dfs::FinalizeWriteRequest) -> dfs::SimpleResponse = FinalizeWrite;
     Read get_node_info(dfs::GetNodeInfoRequest) -> dfs::GetNodeInfoResponse = GetNodeInfo;
     Read list_directory(dfs::ListDirectoryRequest) -> dfs::ListDirectoryResponse = ListDirectory;
     Read get_block_locations(dfs::GetBlockLocationsRequest) -> dfs::GetBlockLocationsResponse = GetBlockLocations;
@@ -149,7 +147,6 @@ calls! {
     Read change_data_server(admin::ChangeDataServerRequest) -> admin::ChangeDataServerResponse = ChangeDataServer;
     Read check_stop(admin::CheckStopRequest) -> admin::CheckStopResponse = CheckStop;
     Write change_user(admin::ChangeUserRequest) -> admin::ChangeUserResponse = ChangeUser;
-    Read list_users(admin::ListUsersRequest) -> admin::ListUsersResponse = ListUsers;
     Write add_key(admin::AddKeyRequest) -> admin::AddKeyResponse = AddKey;
     Read get_key(admin::GetKeyRequest) -> admin::GetKeyResponse = GetKey;
     Read find_users(admin::FindUsersRequest) -> admin::FindUsersResponse = FindUsers;

@@ -49,6 +49,7 @@ impl Handler {
         calls! { self, request, state;
             "Stat", it: StatRequest, self.path(&it.target) => state.get(&it.target)?.0;
             "Locate", it: LocateRequest, self.path(&it.target) => locate(state, it)?;
+            "LocatePage", it: LocatePageRequest, self.path(&it.target) => locate_page(state, it)?;
             "LocateEach", it: LocateEachRequest, "" => locate_each(state, it);
 
             // These calls imitate the earlier Go server, which returns no MD5 and lists DataServers at `0.0.0.0`.
@@ -67,6 +68,11 @@ impl Handler {
             "GetNodeStatus", _: GetNodeStatusRequest => self.behaviour().status.clone().ok_or_else(unprepared)?;
             "VerifyState", _: VerifyStateRequest => self.behaviour().verification.clone().ok_or_else(unprepared)?;
             "GetUpkeep", _: GetUpkeepRequest, "" => state.upkeep.clone();
+            "GetFaultTolerance", _: GetFaultToleranceRequest => GetFaultToleranceResponse {
+                known: true,
+                summary: "The mock survives no failure.".to_owned(),
+                ..Default::default()
+            };
             "CheckStop", it: CheckStopRequest, it.node => state.stop.clone();
             "ChangeMembers", it: ChangeMembersRequest, format!("+{} -{}", it.add, it.remove) => ChangeMembersResponse {};
             "ChangeDataServer", it: ChangeDataServerRequest, it.data_server => ChangeDataServerResponse {
@@ -111,7 +117,7 @@ impl Handler {
         let operations = Vec::from_iter(operations.iter().flat_map(|it| &it.operation));
         if operations.iter().any(|it| matches!(it, Operation::Put(_))) && !self.cluster.state().takes_contents
         {
-            return Err(Status::invalid_argument("an operation is empty"));
+            return Err(refusals::no_inline_write().into());
         }
         let (rpc, target) = described(operations[0]);
         let lost = self.enter(rpc, &self.path(target), request.metadata()).await?;
@@ -204,6 +210,18 @@ fn locate(state: &mut State, asked: &LocateRequest) -> Result<LocateResponse, St
         block_size: state.block_size as u64,
         replication: state.replication as u32,
         ..LocateResponse::default()
+    })
+}
+
+/// Returns all blocks as one page, unless the file has changed.
+fn locate_page(state: &mut State, asked: &LocatePageRequest) -> Result<LocatePageResponse, Status> {
+    let (node, blocks) = state.get(&asked.target)?;
+    if node.version != asked.version {
+        return Err(refusals::other_version_required(&node.name).into());
+    }
+    Ok(LocatePageResponse {
+        blocks,
+        ..LocatePageResponse::default()
     })
 }
 

@@ -212,10 +212,10 @@ fn operation(commit: &Commit, written: &Written, condition: Option<Condition>) -
 /// Returns whether `error` may mean only that the MetaServers refuse inline content, so that writing to DataServers
 /// could still succeed.
 fn takes_no_content(error: &Error) -> bool {
-    // A server of release 0.2.0 rejects `Put` as an invalid argument. If the request really is invalid, the fallback
-    // through DataServers reports that, too.
+    // Content that is larger than the cluster's block size is an invalid argument. If the request really is invalid,
+    // the fallback through DataServers reports that, too.
     matches!(
         error.reason(),
-        Some(Reason::InlineRefused | Reason::FormatNotRaised | Reason::InvalidArgument | Reason::Other)
+        Some(Reason::InlineRefused | Reason::InvalidArgument)
     )
 }
