@@ -137,9 +137,6 @@ pub fn is_membership_key(id: &str) -> bool {
         .is_some_and(|rest| rest.len() == 28 && rest.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
-/// The maximum size of a stored single sign-on record, in bytes.
-pub const MAX_MEMBERSHIP_BYTES: usize = 128 << 10;
-
 /// The maximum number of users in an answer to `FindUsers`.
 pub const MAX_FOUND_USERS: usize = 1000;
 

@@ -41,7 +41,6 @@ use minfs_security::Tls;
 use minfs_security::tickets::TicketKeys;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
-use tonic::Code;
 
 use super::orders::Orders;
 use super::rewrite::Rewriter;
@@ -330,7 +329,7 @@ impl HeartbeatSender {
 
             ..ReportBlocksRequest::new(&self.heartbeat(space, failure), &changes)
         };
-        let answer = client.report_blocks(request).await.map_err(explain_old_release);
+        let answer = client.report_blocks(request).await;
         let answer = answer.inspect_err(|_| self.store.disk().report_again(&changes))?;
         // Send the next page immediately only if the listing advances. If it restarts, pause first, so that a fault
         // cannot cause a busy loop.
@@ -491,22 +490,6 @@ impl HeartbeatSender {
 /// directories.
 fn is_from_outdated_state(error: &client::Error) -> bool {
     error.to_string().contains(LACKS_SERVED_STATE)
-}
-
-/// Names the cause if the MetaServers do not know block reports at all.
-fn explain_old_release(error: client::Error) -> client::Error {
-    match error {
-        client::Error::Server {
-            code: Code::Unimplemented,
-            message,
-        } => client::Error::Server {
-            code: Code::Unimplemented,
-            message: format!(
-                "the MetaServers take no block reports ({message}): upgrade them to the release of this DataServer"
-            ),
-        },
-        other => other,
-    }
 }
 
 /// Tells the leader that the DataServer at `addr` is stopping. If the leader knows this id at another address, it
