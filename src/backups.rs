@@ -73,7 +73,8 @@ pub async fn make_backups(
     mut leadership: watch::Receiver<LeadershipChanged>,
     status: watch::Sender<Option<BackupStatus>>,
 ) {
-    let (every, mut tenure) = (schedule.settings.every, Tenure::new(0));
+    let every = schedule.settings.every;
+    let mut tenure = Tenure::new(0);
     loop {
         // A follower also opens the backup location regularly, to remember its disk. If it becomes the leader later, it
         // can then tell that the disk is not mounted.
@@ -196,7 +197,8 @@ impl Schedule {
         let (newest, names) = names?;
         loop {
             tokio::time::sleep((self.settings.every / 600).clamp(CHECK.0, CHECK.1)).await;
-            let (to, newest) = (self.to.clone(), newest.clone());
+            let to = self.to.clone();
+            let newest = newest.clone();
             let check = background::block_on("backups", move || async move {
                 let place = BackupLocation::open(&to).ok()?.0;
                 place.find(Some(newest), false).await.ok()?;
@@ -218,11 +220,16 @@ impl Schedule {
 
     fn content_of(&self, backup: &Manifest) -> tolerance::Backup {
         let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
-        match backup.content.is_some() {
-            true if backup.unreadable_files() > 0 => tolerance::Backup::Failing,
-            true if device(Path::new(&self.to)) == device(&self.scratch) => tolerance::Backup::SameDisk,
-            true => tolerance::Backup::Elsewhere,
-            false => tolerance::Backup::Unknown,
+        if backup.content.is_some() {
+            if backup.unreadable_files() > 0 {
+                tolerance::Backup::Failing
+            } else if device(Path::new(&self.to)) == device(&self.scratch) {
+                tolerance::Backup::SameDisk
+            } else {
+                tolerance::Backup::Elsewhere
+            }
+        } else {
+            tolerance::Backup::Unknown
         }
     }
 
@@ -336,7 +343,8 @@ impl Schedule {
             made.added_bytes()
         );
         for damage in damage {
-            let (count, first) = (damage.files.len(), &damage.files[..damage.files.len().min(5)]);
+            let count = damage.files.len();
+            let first = &damage.files[..damage.files.len().min(5)];
             log::error!(
                 "{} lacks blocks of {count} files, among them {first:?}: {}",
                 made.name,

@@ -163,7 +163,8 @@ fn each_file(view: &StateView<'_>, with_history: bool, visit: Visit<'_>) -> Stor
 }
 
 fn wrong_blocks(view: &StateView<'_>, stored: &dyn Fn(u64) -> Option<u32>) -> Stored<Vec<u64>> {
-    let (mut wrong, mut checksums) = (BTreeSet::new(), ChecksumReader::default());
+    let mut wrong = BTreeSet::new();
+    let mut checksums = ChecksumReader::default();
     let mut next = BlockId(0);
     while let runs = view.runs_from(next, PAGE)?
         && !runs.is_empty()
@@ -216,7 +217,8 @@ fn blocks_unless_they_match(
     else {
         return Ok(Vec::new());
     };
-    let (mut blocks, mut crc32c) = (Vec::new(), 0);
+    let mut blocks = Vec::new();
+    let mut crc32c = 0;
     for used in runs_of_file(view, file)? {
         for block in used.run.blocks() {
             let Some(of_block) = stored(block.0) else {
@@ -292,7 +294,8 @@ fn item(
 
 /// Returns the ranges of stored blocks that make up a file, in file order.
 fn extents(view: &StateView<'_>, file: &Entry) -> std::result::Result<Vec<Extent>, StorageError> {
-    let (mut found, mut start) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut start = 0;
     for used in runs_of_file(view, file)? {
         let mut blocks = used.run.first.0..used.run.first.0 + used.run.count;
         let size = used.bytes_in(blocks.clone());
@@ -311,11 +314,11 @@ fn extents(view: &StateView<'_>, file: &Entry) -> std::result::Result<Vec<Extent
         }
         start += size;
     }
-    match start == file.size {
-        true => Ok(found),
-        false => Err(StorageError::Corrupt(format!(
+    if start != file.size {
+        return Err(StorageError::Corrupt(format!(
             "file {} has {start} of its {} bytes",
             file.inode, file.size
-        ))),
+        )));
     }
+    Ok(found)
 }

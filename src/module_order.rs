@@ -146,7 +146,8 @@ fn no_crate_depends_on_a_floor_above_it() {
 /// are imported.
 fn check_order(list: &str, prefix: &str) {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(list);
-    let (src, lib) = (file.parent().unwrap(), fs::read_to_string(&file).unwrap());
+    let src = file.parent().unwrap();
+    let lib = fs::read_to_string(&file).unwrap();
     let modules = listed_modules(&lib);
     for line in lib.lines() {
         let declaration = line.trim_start_matches("pub ").strip_prefix("mod ");

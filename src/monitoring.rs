@@ -294,7 +294,8 @@ fn data_servers(registry: &mut Registry, reports: &DataServerReports) {
 }
 
 fn replicas(registry: &mut Registry, orders: &OrderCounts, upkeep: &UpkeepStatus) {
-    let (running, waiting) = (orders.repairs_running as u64, orders.repairs_waiting as u64);
+    let running = orders.repairs_running as u64;
+    let waiting = orders.repairs_waiting as u64;
     gauge(
         registry,
         "repairs_running",

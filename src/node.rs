@@ -276,7 +276,8 @@ impl Node {
         // Measure the free space again, because the disk may have filled up since the last periodic check.
         match self.space_monitor.measure(None) {
             Ok(space) if space.is_exhausted() => {
-                let (free, dir) = (mebibytes(space.measured.free), space.measured.dir.display());
+                let free = mebibytes(space.measured.free);
+                let dir = space.measured.dir.display();
                 let free = format!("{free} free in {dir}");
                 NodeError::DiskFull { why, free }
             }
@@ -395,7 +396,8 @@ fn serve_peers(
     bootstrap: bool,
     failed: mpsc::Sender<String>,
 ) -> Result<JoinHandle<()>, NodeError> {
-    let (identity, raft) = (&core.identity, &core.raft);
+    let identity = &core.identity;
+    let raft = &core.raft;
     let snapshots = snapshot_dir(&core.settings.data_dir);
     let raft_server = RaftServer::new(raft.clone(), identity.clone(), &snapshots, core.space.subscribe())
         .map_err(|error| core.data_error(error))?

@@ -182,7 +182,8 @@ async fn serve(
     stop: oneshot::Receiver<()>,
 ) -> Result<()> {
     arguments.endpoint()?;
-    let (paths, encryption) = (arguments.directories()?, &arguments.encryption);
+    let paths = arguments.directories()?;
+    let encryption = &arguments.encryption;
     if let ([path], true) = (&*paths, arguments.as_disk) {
         return disks::serve_one((path, encryption), is_ready, stop).await;
     }

@@ -61,7 +61,8 @@ async fn a_failed_flush_leaves_no_hole_in_the_log() {
     let mut cluster = Cluster::new(Setup::with_nodes(1));
     let mut preload = Preload::install(&mut cluster);
     let create = async |cluster: &Cluster, path: &str| {
-        let (path, r#type) = (path.to_owned(), FileType::Directory.into());
+        let path = path.to_owned();
+        let r#type = FileType::Directory.into();
         cluster
             .raw(0)
             .create_node(CreateNodeRequest { path, r#type })
@@ -300,9 +301,10 @@ impl Trial {
                 ));
             }
             if power {
-                let unflushed = match self.random.random_bool(0.4) {
-                    true => Unflushed::Lost,
-                    false => Unflushed::Random,
+                let unflushed = if self.random.random_bool(0.4) {
+                    Unflushed::Lost
+                } else {
+                    Unflushed::Random
                 };
                 self.preload.lose_power(n, unflushed, &mut self.random);
             }
@@ -374,7 +376,9 @@ impl Trial {
     fn write(&mut self, stop: &Arc<AtomicBool>) -> JoinHandle<()> {
         let mut nodes: Vec<_> = self.cluster.running().into_iter().map(|n| self.node(n)).collect();
         let mut random = StdRng::seed_from_u64(self.random.random());
-        let (files, stop, next) = (self.files.clone(), stop.clone(), self.next.clone());
+        let files = self.files.clone();
+        let stop = stop.clone();
+        let next = self.next.clone();
         let acknowledged = self.acknowledged.clone();
         tokio::spawn(async move {
             let mut ours: Vec<String> = Vec::new();

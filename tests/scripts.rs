@@ -88,10 +88,8 @@ fn pid(table: &str, node: &str) -> String {
 fn the_scripts_start_repair_and_stop_a_cluster() {
     let scripts = Scripts::new();
     let table = scripts.said("start-cluster.sh", &[]);
-    let (first, last) = (
-        format!("meta-{}", scripts.base),
-        format!("meta-{}", scripts.base + 2),
-    );
+    let first = format!("meta-{}", scripts.base);
+    let last = format!("meta-{}", scripts.base + 2);
     let leaders = table
         .lines()
         .filter(|line| line.starts_with("meta-") && line.contains(" leader "));

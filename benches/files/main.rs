@@ -86,7 +86,8 @@ async fn measure() {
         Ok(_) => (),
         Err(_) => println!("\nMinIO is not measured: MINFS_BENCH_MINIO does not name MinIO's program."),
     }
-    let (mib, rounds) = (setting("MINFS_BENCH_MIB", 400), setting("MINFS_BENCH_ROUNDS", 5));
+    let mib = setting("MINFS_BENCH_MIB", 400);
+    let rounds = setting("MINFS_BENCH_ROUNDS", 5);
     if rounds > 0 {
         large_files(mib, rounds).await;
     }

@@ -161,10 +161,8 @@ pub async fn measure(minio: &str, count: usize) {
 async fn measure_coded(minio: &str, cases: impl Iterator<Item = Case<'static>>) {
     let dir = tempfile::tempdir().unwrap();
     let disks = |name: &str| Vec::from_iter((1..=6).map(|n| dir.path().join(format!("{name}{n}"))));
-    let (minfs, minio) = (
-        Server::minfs(&disks("minfs")),
-        Server::minio(minio, &disks("minio")),
-    );
+    let minfs = Server::minfs(&disks("minfs"));
+    let minio = Server::minio(minio, &disks("minio"));
     let buckets = [minfs.bucket("bench").await, minio.bucket("bench").await];
     let label = std::fs::read(disks("minfs")[0].join("disks.json")).unwrap();
     let label: serde_json::Value = serde_json::from_slice(&label).unwrap();
@@ -210,10 +208,12 @@ fn policy() -> String {
 /// Puts and gets objects.
 async fn objects(buckets: &[Bucket<'_>; 2], (case, size, count, at_once): Case<'_>) {
     let payload = PutPayload::from_bytes(content(1, size).into());
-    let (mut puts, mut gets) = (Rounds::default(), Rounds::default());
+    let mut puts = Rounds::default();
+    let mut gets = Rounds::default();
     for round in 0..ROUNDS {
         for index in turns(round) {
-            let (store, used) = (&buckets[index].store, || buckets[index].used());
+            let store = &buckets[index].store;
+            let used = || buckets[index].used();
             let path = |n: usize| {
                 Path::from(format!(
                     "{}/{round}/{}",
@@ -241,7 +241,8 @@ async fn objects(buckets: &[Bucket<'_>; 2], (case, size, count, at_once): Case<'
 
 /// Gets random ranges of one object.
 async fn ranges(buckets: &[Bucket<'_>; 2], count: usize) {
-    let (path, bytes) = (Path::from("object"), Bytes::from(content(1, OBJECT)));
+    let path = Path::from("object");
+    let bytes = Bytes::from(content(1, OBJECT));
     for bucket in buckets {
         let payload = PutPayload::from_bytes(bytes.clone());
         bucket.store.put(&path, payload).await.unwrap();

@@ -30,7 +30,8 @@ pub async fn round(
 ) -> Round {
     // Nobody pays for what the other system has left unflushed.
     rustix::fs::sync();
-    let (before, begun) = (used(), Instant::now());
+    let before = used();
+    let begun = Instant::now();
     futures::stream::iter(0..count)
         .for_each_concurrent(at_once, |n| work(n))
         .await;

@@ -161,10 +161,12 @@ pub async fn beside_seaweedfs(weed: &str, count: usize) {
 pub async fn secured_beside_open(count: usize) {
     let systems = [System::secured().await, System::minfs().await];
     table::begin("files", ["secured", "open"]);
-    let (mut creates, mut stats) = (Rounds::default(), Rounds::default());
+    let mut creates = Rounds::default();
+    let mut stats = Rounds::default();
     for round in 0..ROUNDS {
         for index in turns(round) {
-            let (client, used) = (systems[index].client().unwrap(), || systems[index].used());
+            let client = systems[index].client().unwrap();
+            let used = || systems[index].used();
             let path = |n| format!("{TOP}/{round}-{n}");
             let create = async |n| client.create(&path(n), Kind::File).await.unwrap();
             creates[index].push(table::round(5 * count, 64, used, create).await);
@@ -206,7 +208,8 @@ async fn compare(systems: &[System; 2], case: &Case) {
     for n in 0..case.count {
         fs::write(from.join(n.to_string()), content(n as u64, (case.size)(n))).unwrap();
     }
-    let (mut puts, mut gets) = (Rounds::default(), Rounds::default());
+    let mut puts = Rounds::default();
+    let mut gets = Rounds::default();
     for round in 0..ROUNDS {
         for index in turns(round) {
             let system = &systems[index];

@@ -98,10 +98,8 @@ impl EtcdCluster {
 
 fn start_member(dir: &TempDir, n: usize, client: u16, peer: u16, initial: &str) -> std::io::Result<Running> {
     let log = LogFile::create(dir.path().join(format!("etcd-{n}.log")))?;
-    let (client, peer) = (
-        format!("http://127.0.0.1:{client}"),
-        format!("http://127.0.0.1:{peer}"),
-    );
+    let client = format!("http://127.0.0.1:{client}");
+    let peer = format!("http://127.0.0.1:{peer}");
     let mut command = Command::new("etcd");
     // Environment variables could change the default settings.
     for (name, _) in std::env::vars_os() {

@@ -110,10 +110,8 @@ struct Trace {
 
 impl Trace {
     async fn attach(pid: u32, dir: &TempDir) -> Result<Trace, String> {
-        let (file, said) = (
-            dir.path().join(format!("{pid}.trace")),
-            dir.path().join(format!("{pid}.said")),
-        );
+        let file = dir.path().join(format!("{pid}.trace"));
+        let said = dir.path().join(format!("{pid}.said"));
         let output = File::create(&said).map_err(|error| format!("no file for strace: {error}"))?;
         let strace = Command::new("strace")
             .args(["-f", "-e", "trace=fsync,fdatasync", "-o"])

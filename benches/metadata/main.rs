@@ -53,7 +53,8 @@ async fn measure() -> Result<(), String> {
     let facts = machine::facts();
     // This comes first, so that a system that does not flush is not measured at all.
     let flushes = count_flushes(settings).await?;
-    let (mut results, mut rates) = (Results::default(), Rates::default());
+    let mut results = Results::default();
+    let mut rates = Rates::default();
     if settings.verify_flush {
         let mut text = String::new();
         report::flushes(&mut text, flushes.as_deref());
@@ -69,9 +70,10 @@ async fn measure() -> Result<(), String> {
 
 async fn count_flushes(settings: &Settings) -> Result<Option<Vec<Flushes>>, String> {
     if !flushes::possible() {
-        return match settings.verify_flush {
-            true => Err("strace is missing: install Debian's strace".to_owned()),
-            false => Ok(None),
+        return if settings.verify_flush {
+            Err("strace is missing: install Debian's strace".to_owned())
+        } else {
+            Ok(None)
         };
     }
     let mut all = Vec::new();

@@ -150,7 +150,8 @@ impl Results {
 
 fn middle(mut values: Vec<f64>) -> Option<Ratio> {
     values.sort_by(f64::total_cmp);
-    let (least, most) = (*values.first()?, *values.last()?);
+    let least = *values.first()?;
+    let most = *values.last()?;
     let half = values.len() / 2;
     let median = match values.len() % 2 {
         1 => values[half],

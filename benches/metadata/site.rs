@@ -149,7 +149,8 @@ impl Site {
         let count = settings.connections_of(cell.clients);
         let connections = connections(self.system.as_ref(), Role::Leader, count);
         let load = self.load(Operation::Create, cell.clients, &connections);
-        let (warm_up, window) = (Duration::from_millis(100), Duration::from_millis(500));
+        let warm_up = Duration::from_millis(100);
+        let window = Duration::from_millis(500);
         let window = load.measure(warm_up, window, &self.system.processes()).await?;
         let rate = window.latencies.len() as f64 / window.length.as_secs_f64();
         rates.insert(create, rate);

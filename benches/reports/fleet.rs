@@ -32,9 +32,10 @@ impl Disk {
     /// Both lists are ascending.
     fn change(&mut self, removed: &[u64], added: &[u64]) {
         self.blocks.edit(None, removed, added, |block, has_come| {
-            self.digest = match has_come {
-                true => self.digest.wrapping_add(digest_of(block, false)),
-                false => self.digest.wrapping_sub(digest_of(block, false)),
+            self.digest = if has_come {
+                self.digest.wrapping_add(digest_of(block, false))
+            } else {
+                self.digest.wrapping_sub(digest_of(block, false))
             };
             self.unreported
                 .extend((self.unreported.len() < MAX_BLOCKS).then_some(block));
@@ -75,9 +76,11 @@ fn address(host: u64, disk: u64) -> String {
 impl Fleet {
     /// Starts `count` DataServers, `per_host` on each host.
     pub async fn start(cluster: &Cluster, count: u64, per_host: u64) -> Fleet {
-        let (mut servers, sent) = (HashMap::new(), Arc::<AtomicU64>::default());
+        let mut servers = HashMap::new();
+        let sent = Arc::<AtomicU64>::default();
         for n in 0..count {
-            let (addr, disk) = (address(n / per_host, n % per_host), Arc::<Mutex<Disk>>::default());
+            let addr = address(n / per_host, n % per_host);
+            let disk = Arc::<Mutex<Disk>>::default();
             let heartbeat = HeartbeatRequest {
                 data_server_id: format!("ds-{n}"),
                 data_server_addr: addr.clone(),

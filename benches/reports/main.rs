@@ -72,7 +72,8 @@ impl Site {
     /// Makes a file, and gives its blocks to the DataServers.
     async fn write(&mut self, blocks: u64) {
         self.files += 1;
-        let (path, size) = (format!("/{}", self.files), (blocks * BLOCK) as i64);
+        let path = format!("/{}", self.files);
+        let size = (blocks * BLOCK) as i64;
         let request = tonic::Request::new(requests::locations(&path, size));
         let mut grpc =
             tonic::client::Grpc::new(self.cluster.channel(self.leader)).max_decoding_message_size(64 << 20);
@@ -116,7 +117,8 @@ impl Site {
 
     /// Writes small files until the upkeep `is_done`. Returns how many seconds that took.
     async fn write_until(&mut self, mut is_done: impl FnMut(&GetUpkeepResponse) -> bool) -> f64 {
-        let (client, began) = (self.cluster.client(self.leader).await, Instant::now());
+        let client = self.cluster.client(self.leader).await;
+        let began = Instant::now();
         while !client.upkeep().await.is_ok_and(|upkeep| is_done(&upkeep)) {
             assert!(began.elapsed() < PATIENCE, "{}", self.cluster.log(self.leader));
             for _ in 0..5 {
@@ -133,7 +135,8 @@ impl Site {
             let megabits = site.fleet.sent.load(Ordering::Relaxed) as f64 * 8e-6;
             [megabits, site.cluster.processor_time(site.leader).as_secs_f64()]
         };
-        let (before, began) = (now(self), Instant::now());
+        let before = now(self);
+        let began = Instant::now();
         let seconds = self.write_until(|_| began.elapsed() >= length).await;
         let after = now(self);
         let [mbit, cores] = [0, 1].map(|at| (after[at] - before[at]) / seconds);
@@ -156,10 +159,8 @@ impl Site {
 
 #[tokio::main(worker_threads = 2)]
 async fn measure() {
-    let (servers, per_host) = (
-        setting("MINFS_BENCH_SERVERS", 6),
-        setting("MINFS_BENCH_PER_HOST", 1),
-    );
+    let servers = setting("MINFS_BENCH_SERVERS", 6);
+    let per_host = setting("MINFS_BENCH_PER_HOST", 1);
     let replicas = servers * setting("MINFS_BENCH_BLOCKS", 4_000_000);
     let window = Duration::from_secs(setting("MINFS_BENCH_SECONDS", 60));
     let setup = Setup {
@@ -200,7 +201,8 @@ async fn measure() {
     site.write_until(is_checked).await;
     site.print_load(window).await;
 
-    let (term, began) = (site.cluster.answers(leader).await.term, Instant::now());
+    let term = site.cluster.answers(leader).await.term;
+    let began = Instant::now();
     site.cluster.kill(leader);
     site.leader = site
         .cluster

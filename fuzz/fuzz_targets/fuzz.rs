@@ -19,10 +19,8 @@ static TARGET: LazyLock<Target> = LazyLock::new(|| {
         &minfs_s3::fuzzing::TARGETS,
         &minfs_security::fuzzing::TARGETS,
     ];
-    let (all, wanted) = (
-        all.concat(),
-        std::env::var("MINFS_FUZZ_TARGET").unwrap_or_default(),
-    );
+    let all = all.concat();
+    let wanted = std::env::var("MINFS_FUZZ_TARGET").unwrap_or_default();
     let names: Vec<_> = all.iter().map(|(name, _)| name).collect();
     let found = all.iter().find(|(name, _)| *name == wanted);
     found

@@ -95,9 +95,12 @@ impl Config {
             config.logging.file = config.logging.file.map(|file| with_name(&file, &name));
             config.logging.record = config.logging.record.map(|file| with_name(&file, &name));
         }
-        let data_dir = data_dir.unwrap_or_else(|| match shares_machine {
-            true => config.database.dir.join(&name),
-            false => config.database.dir.clone(),
+        let data_dir = data_dir.unwrap_or_else(|| {
+            if shares_machine {
+                config.database.dir.join(&name)
+            } else {
+                config.database.dir.clone()
+            }
         });
         Ok(NodeSettings {
             grpc_listen: listen_on(&peer.grpc_addr, port.or(fallback_port)),

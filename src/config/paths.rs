@@ -91,7 +91,8 @@ raft: {{ peers: [{{ id: a, raft_addr: 'localhost:1', grpc_addr: 'localhost:2' }}
         );
         std::fs::write(dir.join("config.yaml"), text).unwrap();
         let config = Config::load(&dir.join("config.yaml")).unwrap().config;
-        let (log, backups) = (config.logging.file.unwrap(), config.backup.to.unwrap());
+        let log = config.logging.file.unwrap();
+        let backups = config.backup.to.unwrap();
         [config.database.dir, config.security.dir, log, backups.into()]
     }
 

@@ -215,7 +215,8 @@ fn database(mut section: Section, diagnostics: &mut Diagnostics) -> Database {
     match old {
         Some(old) if !has_dir => database.dir = old,
         Some(old) if old != database.dir => {
-            let (old, dir) = (old.display(), database.dir.display());
+            let old = old.display();
+            let dir = database.dir.display();
             let what = format!("is the old name of database.dir, and they differ: `{old}` and `{dir}`");
             diagnostics.add("database.badger_dir", what);
         }
@@ -226,13 +227,16 @@ fn database(mut section: Section, diagnostics: &mut Diagnostics) -> Database {
 
 /// Validates settings that depend on each other.
 fn validate(config: &Config, diagnostics: &mut Diagnostics) {
-    let (cluster, scheduler) = (&config.cluster, &config.scheduler);
-    let (down, timeout) = (cluster.permanent_down_threshold, cluster.heartbeat_timeout);
+    let cluster = &config.cluster;
+    let scheduler = &config.scheduler;
+    let down = cluster.permanent_down_threshold;
+    let timeout = cluster.heartbeat_timeout;
     if down < timeout {
         let what = format!("must not be shorter than cluster.heartbeat_timeout: {down:?} < {timeout:?}");
         diagnostics.add("cluster.permanent_down_threshold", what);
     }
-    let (grace, lease) = (scheduler.orphan_grace, scheduler.write_lease);
+    let grace = scheduler.orphan_grace;
+    let lease = scheduler.write_lease;
     if grace <= lease {
         let what = format!("must be longer than scheduler.write_lease: {grace:?} <= {lease:?}");
         diagnostics.add("scheduler.orphan_grace", what);
@@ -337,9 +341,10 @@ impl Section {
                 diagnostics.obsolete.push(full);
                 continue;
             }
-            let suggestion = match is_peer {
-                true => suggestion(key, PEER_KEYS),
-                false => suggestion(&full, &known_keys()),
+            let suggestion = if is_peer {
+                suggestion(key, PEER_KEYS)
+            } else {
+                suggestion(&full, &known_keys())
             };
             diagnostics.add(
                 full,
@@ -366,9 +371,10 @@ pub(super) fn list<T>(
         let mut diagnostics = Diagnostics::default();
         let read = |(i, value)| diagnostics.ok(format!("[{i}]"), item(value));
         let all = items(value)?.iter().enumerate().filter_map(read).collect();
-        match diagnostics.problems.is_empty() {
-            true => Ok(all),
-            false => Err(InvalidValue(diagnostics.problems)),
+        if diagnostics.problems.is_empty() {
+            Ok(all)
+        } else {
+            Err(InvalidValue(diagnostics.problems))
         }
     }
 }
@@ -381,13 +387,14 @@ pub(super) fn network(value: &Value) -> Result<IpNet, String> {
 /// Parses `raft.peers`, and checks that the ids and addresses are unique.
 pub(super) fn peers(value: &Value) -> Result<Vec<Peer>, InvalidValue> {
     let mut diagnostics = Diagnostics::default();
-    let (mut ids, mut addresses) = (HashSet::new(), HashSet::new());
+    let mut ids = HashSet::new();
+    let mut addresses = HashSet::new();
     let read = |(i, item)| peer(format!("[{i}]"), item, &mut ids, &mut addresses, &mut diagnostics);
     let peers = items(value)?.iter().enumerate().filter_map(read).collect();
-    match diagnostics.problems.is_empty() {
-        true => Ok(peers),
-        false => Err(InvalidValue(diagnostics.problems)),
+    if !diagnostics.problems.is_empty() {
+        return Err(InvalidValue(diagnostics.problems));
     }
+    Ok(peers)
 }
 
 fn peer(
@@ -406,9 +413,12 @@ fn peer(
     let mut field = |key: &str, read: fn(&Value) -> Result<String, String>, seen: &mut HashSet<String>| {
         let value = section.table.remove(key).ok_or_else(|| "is missing".to_owned());
         let value = value.and_then(|value| read(&value));
-        let value = value.and_then(|value| match seen.insert(value.to_lowercase()) {
-            true => Ok(value),
-            false => Err(format!("`{value}` is there twice")),
+        let value = value.and_then(|value| {
+            if seen.insert(value.to_lowercase()) {
+                Ok(value)
+            } else {
+                Err(format!("`{value}` is there twice"))
+            }
         });
         diagnostics.ok(section.full_name(key), value)
     };

@@ -72,7 +72,9 @@ impl fmt::Display for NodeSettings {
         if let Some(address) = HostPort::split(&self.grpc_listen) {
             config.server.grpc_port = address.port;
         }
-        let (name, clients, raft) = (&self.name, &self.grpc_listen, &self.raft_listen);
+        let name = &self.name;
+        let clients = &self.grpc_listen;
+        let raft = &self.raft_listen;
         let mut text =
             format!("# The node {name} listens on {clients} for clients, and on {raft} for Raft.\n");
         config.server.show(&mut text);

@@ -798,7 +798,8 @@ fn config_yaml_contains_the_defaults() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("config.yaml");
     let loaded = Config::load(&path).unwrap();
     let node = |port| {
-        let (raft, grpc) = (port + 1000, port);
+        let raft = port + 1000;
+        let grpc = port;
         peer(
             &format!("meta-{port}"),
             &format!("localhost:{raft}"),

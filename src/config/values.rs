@@ -75,10 +75,10 @@ pub(super) fn rate(value: &Value) -> Result<u64, String> {
 /// Parses the size of LMDB's memory map.
 pub(super) fn map_size(value: &Value) -> Result<u64, String> {
     let size = bytes(MIB..=1 << 47)(value)?;
-    match size.is_multiple_of(MAX_PAGE_SIZE) {
-        true => Ok(size),
-        false => Err(format!("must be a multiple of 64 KiB, is {size} bytes")),
+    if !size.is_multiple_of(MAX_PAGE_SIZE) {
+        return Err(format!("must be a multiple of 64 KiB, is {size} bytes"));
     }
+    Ok(size)
 }
 
 /// Parses a decimal, hexadecimal (`0x`) or octal (`0o`) integer, as YAML writes them.
@@ -111,14 +111,14 @@ fn integer(value: &Value) -> Result<u64, String> {
 }
 
 fn check_range(number: u64, range: &RangeInclusive<u64>) -> Result<u64, String> {
-    match range.contains(&number) {
-        true => Ok(number),
-        false => Err(format!(
+    if !range.contains(&number) {
+        return Err(format!(
             "must be between {} and {}, is {number}",
             range.start(),
             range.end()
-        )),
+        ));
     }
+    Ok(number)
 }
 
 /// Parses a number that is at least 0 and at most 1.
@@ -139,10 +139,10 @@ fn float(value: &Value, range: impl RangeBounds<f64>, words: &str) -> Result<f64
         ValueKind::I64(number) => number as f64,
         _ => return Err(format!("must be a number such as 0.2, is {}", display(value))),
     };
-    match range.contains(&number) {
-        true => Ok(number),
-        false => Err(format!("must be {words}, is {number}")),
+    if !range.contains(&number) {
+        return Err(format!("must be {words}, is {number}"));
     }
+    Ok(number)
 }
 
 pub(super) fn text(value: &Value) -> Result<String, String> {
@@ -252,10 +252,12 @@ pub(super) fn peer_addr(value: &Value, default_port: u16) -> Result<String, Stri
 /// Parses an etcd address. Keeps a typed `http://` or `https://`, because the etcd client library needs it.
 pub(super) fn endpoint(value: &Value) -> Result<String, String> {
     let typed = text(value)?;
-    let scheme = match Typed::parse(&typed)?.is_https {
-        true => "https://",
-        false if typed.starts_with("http://") => "http://",
-        false => "",
+    let scheme = if Typed::parse(&typed)?.is_https {
+        "https://"
+    } else if typed.starts_with("http://") {
+        "http://"
+    } else {
+        ""
     };
     Ok(format!("{scheme}{}", parse_server(&typed, addresses::ETCD)?))
 }

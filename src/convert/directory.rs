@@ -56,7 +56,8 @@ impl OldDirectory {
         let snapshot = newest_snapshot(&path.join("raft/snapshots"))?;
         let meta = snapshot.as_ref().map(|(_, meta)| meta);
         let mut last = meta.and_then(|meta| {
-            let (id, leader) = (meta.last_log_id?, meta.last_log_id?.leader?);
+            let id = meta.last_log_id?;
+            let leader = meta.last_log_id?.leader?;
             Some(LogId {
                 term: leader.term,
                 node: leader.node,
@@ -155,7 +156,9 @@ fn identity(path: &Path) -> io::Result<(String, u64, ClusterId)> {
     }
     let parse = || {
         let (lines, checksum) = text.rsplit_once("checksum=")?;
-        (checksum.trim_end() == format!("{:016x}", xxh3_64(lines.as_bytes()))).then_some(())?;
+        if checksum.trim_end() != format!("{:016x}", xxh3_64(lines.as_bytes())) {
+            return None;
+        }
         Some((
             field("name")?.to_owned(),
             field("incarnation")?.parse().ok()?,
@@ -213,7 +216,9 @@ fn newest_snapshot(dir: &Path) -> io::Result<Option<(PathBuf, pb::SnapshotMeta)>
 }
 
 fn checksum(path: &Path) -> io::Result<u64> {
-    let (mut file, mut hash, mut buffer) = (File::open(path)?, Xxh3::new(), vec![0; 1 << 20]);
+    let mut file = File::open(path)?;
+    let mut hash = Xxh3::new();
+    let mut buffer = vec![0; 1 << 20];
     loop {
         match file.read(&mut buffer)? {
             0 => return Ok(hash.digest()),

@@ -82,13 +82,13 @@ fn write_tree(txn: &mut StateTxn<'_>, state: &mut State, stamp: Stamp) -> Result
             .children(parent.0)
             .map(|((_, name), entry)| (name.clone(), entry.clone()));
         for (name, old) in children.collect::<Vec<_>>() {
-            let (inode, size) = (InodeId(old.inode), if old.directory { 0 } else { old.size });
-            let kind = match old.directory {
-                true => {
-                    directories.push((inode, Directory::new(parent, &name, old.mtime_ms), at));
-                    EntryKind::Directory
-                }
-                false => EntryKind::File {
+            let inode = InodeId(old.inode);
+            let size = if old.directory { 0 } else { old.size };
+            let kind = if old.directory {
+                directories.push((inode, Directory::new(parent, &name, old.mtime_ms), at));
+                EntryKind::Directory
+            } else {
+                EntryKind::File {
                     pieces: write_content(txn, state, &old)?,
                     checksums: Checksums {
                         md5: old.md5,
@@ -96,9 +96,10 @@ fn write_tree(txn: &mut StateTxn<'_>, state: &mut State, stamp: Stamp) -> Result
                     },
                     uneven: false,
                     open: Vec::new(),
-                },
+                }
             };
-            let (attributes, origin) = (Attributes::new_for(&kind), Origin::default());
+            let attributes = Attributes::new_for(&kind);
+            let origin = Origin::default();
             txn.put_entry(
                 parent,
                 &name,

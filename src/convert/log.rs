@@ -139,7 +139,9 @@ fn record(rest: &mut Bytes) -> Result<Record, Unreadable> {
     let record = match rest.try_get_u32()? {
         0 => vote(rest).map(|()| Record::Other)?,
         1 => {
-            let (id, kind, length) = (log_id(rest)?, rest.try_get_u8()?, rest.try_get_u32()? as usize);
+            let id = log_id(rest)?;
+            let kind = rest.try_get_u8()?;
+            let length = rest.try_get_u32()? as usize;
             let content = (length <= rest.len())
                 .then(|| rest.split_to(length))
                 .ok_or(Unreadable::Short)?;
@@ -165,10 +167,10 @@ fn record(rest: &mut Bytes) -> Result<Record, Unreadable> {
         _ => return Err(Unreadable::Wrong),
     };
     let covered = &all[..all.len() - rest.len()];
-    match rest.try_get_u64()? == u64::from(crc_fast::crc32_iso_hdlc(covered)) {
-        true => Ok(record),
-        false => Err(Unreadable::Wrong),
+    if rest.try_get_u64()? != u64::from(crc_fast::crc32_iso_hdlc(covered)) {
+        return Err(Unreadable::Wrong);
     }
+    Ok(record)
 }
 
 fn log_id(rest: &mut Bytes) -> Result<LogId, Unreadable> {

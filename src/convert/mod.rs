@@ -54,7 +54,8 @@ impl Conversion {
             .first()
             .ok_or_else(|| refused("no directory is named"))?;
         if let Some(other) = directories.iter().find(|other| other.cluster != newest.cluster) {
-            let (a, b) = (newest.path.display(), other.path.display());
+            let a = newest.path.display();
+            let b = other.path.display();
             return Err(refused(format!("{a} and {b} belong to different clusters")));
         }
         if !without_majority {
@@ -93,7 +94,9 @@ impl fmt::Display for Conversion {
     /// Describes the conversion to the operator, who must confirm it.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for old in &self.old {
-            let (path, name, last) = (old.path.display(), old.name.escape_debug(), old.last.index);
+            let path = old.path.display();
+            let name = old.name.escape_debug();
+            let last = old.last.index;
             writeln!(
                 f,
                 "{path}: {name} of cluster {}; its log ends with entry {last}",

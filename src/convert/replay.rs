@@ -110,7 +110,9 @@ impl State {
             Op::Delete(delete) => {
                 let ResolvedPath { above, place, entry } = self.find(&delete.path)?;
                 let inode = entry?.inode;
-                (delete.recursive || self.children(inode).next().is_none()).then_some(())?;
+                if !delete.recursive && self.children(inode).next().is_some() {
+                    return None;
+                }
                 self.entries.remove(&place);
                 self.touch(&above, now);
             }
@@ -139,7 +141,8 @@ impl State {
     /// Looks up a path from the log, which is already normalized. Returns `None` for the root, or if the parent
     /// directory does not exist.
     fn find(&self, path: &str) -> Option<ResolvedPath> {
-        let (mut above, mut place) = (None, ROOT);
+        let mut above = None;
+        let mut place = ROOT;
         for name in path.split('/').filter(|name| !name.is_empty()) {
             let directory = self.entries.get(&place).filter(|entry| entry.directory)?;
             above = Some(std::mem::replace(&mut place, (directory.inode, name.to_owned())));
@@ -197,7 +200,8 @@ impl State {
                 && (1..=distinct).contains(&(plan.replication as usize))
         })?;
         let found = self.find_file(&path)?;
-        let (first, count) = (self.counters.next_block, size.div_ceil(plan.block_size));
+        let first = self.counters.next_block;
+        let count = size.div_ceil(plan.block_size);
         self.counters.next_block = first.checked_add(count).filter(|next| *next < 1 << 63)?;
         let inode = match &found.entry {
             Some(entry) if !staged => entry.inode,
@@ -263,7 +267,9 @@ impl State {
             let owned = self.runs.get_mut(&first)?;
             let run = owned.run.as_mut()?;
             let needed = size.div_ceil(run.block_size.max(1));
-            (needed <= run.count).then_some(())?;
+            if needed > run.count {
+                return None;
+            }
             if needed < run.count {
                 let mut rest = BlockRun {
                     first: first + needed,
@@ -321,14 +327,18 @@ impl State {
             .get(&block)
             .map(|moved| moved.servers.clone())
             .or_else(placed)?;
-        (self.servers.contains_key(&to) && !servers.contains(&to)).then_some(())?;
+        if !self.servers.contains_key(&to) || servers.contains(&to) {
+            return None;
+        }
         *servers.iter_mut().find(|server| **server == from)? = to;
         self.moved.insert(block, Moved { servers });
         Some(())
     }
 
     fn register(&mut self, server: Server) -> Option<()> {
-        (!server.id.is_empty() && !server.addr.is_empty()).then_some(())?;
+        if server.id.is_empty() || server.addr.is_empty() {
+            return None;
+        }
         let mut number = self.counters.next_server;
         for (known, other) in &mut self.servers {
             if other.id == server.id {

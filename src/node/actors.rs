@@ -343,8 +343,10 @@ fn start_registrar(core: &Core, data_servers: &Addr<DataServersActor>) -> Addr<R
         timeout: etcd.timeout,
         data_server_key_prefix: etcd.data_server_key_prefix.clone(),
     };
-    let (announced, withdrawn) = (data_servers.clone().recipient(), data_servers.clone().recipient());
-    let (name, mut members) = (settings.name.clone(), core.members.subscribe());
+    let announced = data_servers.clone().recipient();
+    let withdrawn = data_servers.clone().recipient();
+    let name = settings.name.clone();
+    let mut members = core.members.subscribe();
     let serves = async move {
         let serves = members.wait_for(|members| members.iter().any(|member| member.name == name));
         if serves.await.is_err() {

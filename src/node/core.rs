@@ -113,7 +113,8 @@ impl Core {
         };
         let (storage, unverified) = Storage::open_verify_later(&options, config.database.verify_first_up_to)
             .map_err(|error| data(error.into()))?;
-        let (reader, costs) = (storage.reader(), storage.costs());
+        let reader = storage.reader();
+        let costs = storage.costs();
         let (store, applied) = StoreActor::new(storage).map_err(data)?;
         let format = store.watch_format();
         let store = store.start();
@@ -224,10 +225,8 @@ pub(super) struct Listeners {
 
 impl Listeners {
     pub async fn bind(settings: &NodeSettings) -> Result<Self, NodeError> {
-        let (grpc, raft) = (
-            listen(&settings.grpc_listen).await?,
-            listen(&settings.raft_listen).await?,
-        );
+        let grpc = listen(&settings.grpc_listen).await?;
+        let raft = listen(&settings.raft_listen).await?;
         let address = grpc.local_addr().map_err(|source| NodeError::Listen {
             addr: settings.grpc_listen.clone(),
             source,

@@ -46,10 +46,10 @@ pub(super) async fn check_before_start(core: &Core) -> Result<(), String> {
             .flatten()
             .filter(|it| !it.blank),
     );
-    match answers.iter().all(|it| it.encryption_required) {
-        true => Err(broken(&why)),
-        false => Ok(()),
+    if answers.iter().all(|it| it.encryption_required) {
+        return Err(broken(&why));
     }
+    Ok(())
 }
 
 /// Returns a task that stops this node once the cluster requires encryption, for the cases that [`check_before_start`]
@@ -59,7 +59,8 @@ pub(super) fn stop_if_required(
     raft_node: Recipient<AwaitRead>,
     failed: mpsc::Sender<String>,
 ) -> Option<impl Future<Output = ()> + use<>> {
-    let (why, state) = (core.settings.lacks_encryption()?, core.reader.clone());
+    let why = core.settings.lacks_encryption()?;
+    let state = core.reader.clone();
     Some(async move {
         loop {
             // Catch up with the leader and check again before stopping: a log entry that this node has not applied yet

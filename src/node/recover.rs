@@ -221,7 +221,8 @@ impl Remains {
 impl fmt::Display for Remains {
     /// Describes the surviving data and the possible losses to the operator, who must confirm the recovery.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (name, last) = (self.identity.name(), self.last.index);
+        let name = self.identity.name();
+        let last = self.last.index;
         let voters = self.voters.len();
         let others = self
             .members

@@ -126,17 +126,17 @@ pub(crate) async fn check_encryption(
         Ok::<_, io::Error>(())
     };
     place.read(manifest, look).await?;
-    match asked >= Some(refused.0) {
-        false => Ok(()),
-        true => Err(io::Error::new(
+    if asked >= Some(refused.0) {
+        return Err(io::Error::new(
             io::ErrorKind::InvalidInput,
             format!(
                 "the site of this backup used encryption at rest, but {}. To restore it without, add --without-encryption. Nothing \
                  was written",
                 refused.1
             ),
-        )),
+        ));
     }
+    Ok(())
 }
 
 /// The `refused` argument of [`check_encryption`] for a server whose data directory is not encrypted.
@@ -215,10 +215,13 @@ impl Restoration {
         let cluster = manifest.cluster.parse().map_err(|error| refused(&error))?;
         let node = FirstNode::lock(settings)?;
         // Require twice the size of the records: once for the database, and once for its Raft snapshot.
-        let (needed, dir) = (2 * manifest.bytes, &node.settings.data_dir);
+        let needed = 2 * manifest.bytes;
+        let dir = &node.settings.data_dir;
         let missing = needed.saturating_sub(FreeSpace::of(dir)?.bytes);
         if missing > 0 && !dir.join(WORK).exists() {
-            let (needed, missing, dir) = (mebibytes(needed), mebibytes(missing), dir.display());
+            let needed = mebibytes(needed);
+            let missing = mebibytes(missing);
+            let dir = dir.display();
             return Err(refused(&format!(
                 "No space left on device: its metadata need {needed}, and {missing} of that are missing in {dir}"
             )));
@@ -239,7 +242,8 @@ impl Restoration {
             Some(_) => self.manifest.clone(),
             None => self.place.choose(None, true).await.ok()?.manifest,
         };
-        let (place, name) = (&self.place, with_content.name);
+        let place = &self.place;
+        let name = with_content.name;
         let key = if with_content.key_id.is_some() {
             " --key-file FILE"
         } else {
@@ -264,7 +268,8 @@ impl Restoration {
         let content = self.manifest.content.as_ref().filter(|_| self.is_new_site);
         let replication =
             content.map(|content| (content.replication, settings.config.cluster.default_replication));
-        let (secret, security) = (self.place.secret_of(&self.manifest)?, settings.security().dir);
+        let secret = self.place.secret_of(&self.manifest)?;
+        let security = settings.security().dir;
         let lacks_encryption = settings.lacks_encryption();
         let fill = async |storage: &mut Storage| {
             let put = |records: Records| {
@@ -397,9 +402,10 @@ impl FirstNode {
                 grpc_addr: peer.grpc_addr.clone(),
                 leaving: Leaving::No,
             };
-            match peer.id == self.settings.name {
-                true => (me, node),
-                false => (random_incarnation(), node),
+            if peer.id == self.settings.name {
+                (me, node)
+            } else {
+                (random_incarnation(), node)
             }
         };
         peers.map(member).collect()
@@ -435,7 +441,8 @@ impl fmt::Display for Restoration {
             ..
         } = &self.manifest;
         let time = minfs_daemon::times::in_message(*time);
-        let (place, cluster) = (&self.place, self.cluster);
+        let place = &self.place;
+        let cluster = self.cluster;
         writeln!(f, "{place}/{name} of cluster {cluster}")?;
         writeln!(
             f,

@@ -74,9 +74,10 @@ impl<'a> HostPort<'a> {
 /// Where a server must listen to be reachable at `localhost`: `127.0.0.1`, unless this machine has only `::1` for that name.
 pub fn localhost() -> IpAddr {
     let found: Vec<_> = ("localhost", 0).to_socket_addrs().into_iter().flatten().collect();
-    match !found.is_empty() && found.iter().all(|address| address.is_ipv6()) {
-        true => Ipv6Addr::LOCALHOST.into(),
-        false => Ipv4Addr::LOCALHOST.into(),
+    if !found.is_empty() && found.iter().all(|address| address.is_ipv6()) {
+        Ipv6Addr::LOCALHOST.into()
+    } else {
+        Ipv4Addr::LOCALHOST.into()
     }
 }
 
@@ -97,10 +98,10 @@ pub fn parse_list(list: &str) -> Result<Vec<String>, InvalidAddress> {
             found.push(part.to_owned());
         }
     }
-    match found.is_empty() {
-        true => Err(InvalidAddress(list.to_owned())),
-        false => Ok(found),
+    if found.is_empty() {
+        return Err(InvalidAddress(list.to_owned()));
     }
+    Ok(found)
 }
 
 #[cfg(test)]

@@ -116,7 +116,8 @@ mod tests {
     #[test]
     fn a_remainder_ties_a_range_to_its_place_in_the_block() {
         let block = Vec::from_iter((0..3 * CHUNK + 5).map(|n| (n * n / 7) as u8));
-        let (whole, length) = (crc32c::crc32c(&block), block.len() as u64);
+        let whole = crc32c::crc32c(&block);
+        let length = block.len() as u64;
         assert_eq!(of_chunks(block.chunks(CHUNK).map(crc32c::crc32c), length), whole);
 
         let of = |block: &[u8], end: usize| {

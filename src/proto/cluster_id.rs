@@ -4,7 +4,8 @@
 /// Returns whether `later` identifies the same cluster as `earlier`, but in a later epoch. MetaServers of the earlier
 /// epoch must then be ignored.
 pub fn is_later_epoch(later: &str, earlier: &str) -> bool {
-    let ((cluster, epoch), (other, before)) = (split(later), split(earlier));
+    let (cluster, epoch) = split(later);
+    let (other, before) = split(earlier);
     cluster == other && epoch > before
 }
 
@@ -15,7 +16,8 @@ pub const FIRST_UNIQUE_EPOCH: u64 = 1 << 40;
 /// Returns whether `other` is an epoch of the same cluster that may have begun after the epoch `own`. This includes
 /// some lower numbers, because a wrong clock can give a later epoch a lower number.
 pub fn may_be_later_epoch(other: &str, own: &str) -> bool {
-    let ((cluster, epoch), (own_cluster, own_epoch)) = (split(other), split(own));
+    let (cluster, epoch) = split(other);
+    let (own_cluster, own_epoch) = split(own);
     cluster == own_cluster && (epoch > own_epoch || epoch != own_epoch && epoch >= FIRST_UNIQUE_EPOCH)
 }
 

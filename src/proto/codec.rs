@@ -128,9 +128,10 @@ fn rendered(text: &[u8]) -> String {
     const SHOWN: usize = 256;
     let shown = &text[..text.len().min(SHOWN)];
     let escaped = String::from_utf8_lossy(shown).escape_debug().to_string();
-    match text.len() > SHOWN {
-        true => format!("{escaped}… ({} bytes)", text.len()),
-        false => escaped,
+    if text.len() > SHOWN {
+        format!("{escaped}… ({} bytes)", text.len())
+    } else {
+        escaped
     }
 }
 

@@ -68,15 +68,15 @@ fn check_extents(block: &[u8]) -> Result<(), Status> {
         .flat_map(|extent| values(extent, 3))
         .chain([block]);
     let mut of_shards = all.flat_map(|block| values(block, 11)).flat_map(fields);
-    match has_too_many
+    if has_too_many
         || of_shards.nth(MAX_FIELDS.max(16 * MAX_WIDE_EXTENTS)).is_some()
         || stored().any(|(tag, _)| tag == 9)
     {
-        false => Ok(()),
-        true => Err(Status::invalid_argument(format!(
+        return Err(Status::invalid_argument(format!(
             "a block can have {MAX_WIDE_EXTENTS} extents of stored blocks, with {MAX_FIELDS} fields together"
-        ))),
+        )));
     }
+    Ok(())
 }
 
 /// Limits the replica addresses in a write request to a DataServer. Field 1 of the request describes a block, and field

@@ -94,10 +94,12 @@ pub mod blocks {
     /// Widens `range` to chunk boundaries within a block of `length` bytes. The result is empty if `range` lies outside
     /// the block.
     pub fn chunks_of(range: &std::ops::Range<u64>, length: u64) -> std::ops::Range<u64> {
-        let (chunk, end) = (CHUNK as u64, range.end.min(length));
-        match range.start < end {
-            true => range.start / chunk * chunk..end.div_ceil(chunk).saturating_mul(chunk).min(length),
-            false => 0..0,
+        let chunk = CHUNK as u64;
+        let end = range.end.min(length);
+        if range.start < end {
+            range.start / chunk * chunk..end.div_ceil(chunk).saturating_mul(chunk).min(length)
+        } else {
+            0..0
         }
     }
 }

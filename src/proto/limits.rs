@@ -93,11 +93,12 @@ const MAX_KEY_ID_BYTES: usize = 128;
 pub fn check_user_name(name: &str) -> Result<(), String> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || ['.', '_', '-', '@'].contains(&c);
     let fits = (1..=MAX_USER_NAME_BYTES).contains(&name.len()) && !name.starts_with(['.', '-']);
-    match fits && name.chars().all(is_plain) {
-        true => Ok(()),
-        false => Err(format!(
+    if fits && name.chars().all(is_plain) {
+        Ok(())
+    } else {
+        Err(format!(
             "the name of a user has 1 to {MAX_USER_NAME_BYTES} letters, digits, and . _ - @, and does not begin with . or -: {name:?}"
-        )),
+        ))
     }
 }
 

@@ -243,7 +243,8 @@ impl Refusal {
 impl From<Refusal> for Status {
     /// The status of a call that is refused as a whole. The reason is in its trailer [`metadata::REASON`].
     fn from(refusal: Refusal) -> Self {
-        let (code, reason) = (refusal.status_code(), refusal.reason());
+        let code = refusal.status_code();
+        let reason = refusal.reason();
         let mut status = Status::new(code, refusal.message);
         if reason != Reason::Unspecified
             && let Ok(word) = MetadataValue::try_from(reason.word())

@@ -190,7 +190,8 @@ impl FromStr for Scheme {
         let scheme = numbers
             .split_once(['+', ':', ',', '-'])
             .and_then(|(data, parity)| {
-                let (data, parity) = (data.trim().parse().ok()?, parity.trim().parse().ok()?);
+                let data = data.trim().parse().ok()?;
+                let parity = parity.trim().parse().ok()?;
                 Scheme::all().find(|known| *known == Scheme { data, parity })
             });
         scheme.ok_or_else(|| {

@@ -107,9 +107,10 @@ impl Credentials {
         let AccessKey { id, secret } = &self.key;
         let (key, export) = match &self.origin {
             Origin::File(file) => (
-                match is_logged {
-                    true => format!("{id}, with the secret in {}", file.display()),
-                    false => format!("{id}, with the secret {secret}"),
+                if is_logged {
+                    format!("{id}, with the secret in {}", file.display())
+                } else {
+                    format!("{id}, with the secret {secret}")
                 },
                 format!("AWS_SHARED_CREDENTIALS_FILE={}", quoted(file)),
             ),

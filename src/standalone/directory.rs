@@ -95,7 +95,8 @@ impl Directory {
         }
         let is_misplaced = |name: &&&str| path != top && **name != "lock" && top.join(name).exists();
         if let Some(name) = ENTRIES.iter().find(is_misplaced) {
-            let (top, path) = (top.display(), path.display());
+            let top = top.display();
+            let path = path.display();
             return Err(format!(
                 "{top}/{name} is not encrypted, and would be ignored: its place is {path}/{name}"
             )
@@ -150,7 +151,8 @@ impl Directory {
 
     /// Returns up to 64 KiB of a file as trimmed text, or an empty string if the file is missing.
     fn read(&self, name: &str) -> io::Result<String> {
-        let (path, mut bytes) = (self.path.join(name), Vec::new());
+        let path = self.path.join(name);
+        let mut bytes = Vec::new();
         if self.has(name)? {
             let read = File::open(&path).and_then(|file| file.take(64 << 10).read_to_end(&mut bytes));
             read.map_err(|error| durable::with_path(&path, &error))?;
@@ -244,9 +246,10 @@ impl Directory {
         let names = Identity::open_existing(&settings.data_dir)?.cluster();
         let names = names.map_or("none".to_owned(), |cluster| cluster.to_string());
         let blocks = self.cluster_of_blocks()?;
-        match blocks.is_empty() || blocks.split('.').next() == names.split('.').next() {
-            true => Ok(()),
-            false => Err(self.other_cluster(&names, &blocks).into()),
+        if blocks.is_empty() || blocks.split('.').next() == names.split('.').next() {
+            Ok(())
+        } else {
+            Err(self.other_cluster(&names, &blocks).into())
         }
     }
 
@@ -313,9 +316,10 @@ impl Directory {
             }
         }
         let list = parts.join("\n");
-        match list == listed {
-            true => Ok(()),
-            false => durable::replace_file(&self.path.join(LIST), format!("{list}\n").as_bytes()),
+        if list == listed {
+            Ok(())
+        } else {
+            durable::replace_file(&self.path.join(LIST), format!("{list}\n").as_bytes())
         }
     }
 

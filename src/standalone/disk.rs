@@ -105,14 +105,15 @@ impl Reserve {
         // A disk without a MetaServer may start even when it is full, because reading and deleting blocks needs no
         // space.
         let has_only_blocks = self.disk.join("blocks").is_dir();
-        match has_only_blocks || can_start_in(&self.disk) {
-            true => Ok(()),
-            false => Err(io::Error::other(format!(
+        if has_only_blocks || can_start_in(&self.disk) {
+            Ok(())
+        } else {
+            Err(io::Error::other(format!(
                 "the disk of {} is full, and no reserve is left: free {} there{}",
                 self.disk.display(),
                 mebibytes(STEP),
                 lack_of_inodes(&self.disk, NEEDED_INODES)
-            ))),
+            )))
         }
     }
 
@@ -160,7 +161,8 @@ impl Reserve {
     /// Shrinks or refills the reserve, depending on the free space. Returns the time until the next check.
     fn adjust(&self) -> io::Result<Duration> {
         // Keep some inodes back for the next start, in case another program consumes every inode that is released.
-        let ((free, _), has_few_inodes) = (self.space()?, self.release_inodes(2 * NEEDED_INODES)?);
+        let (free, _) = self.space()?;
+        let has_few_inodes = self.release_inodes(2 * NEEDED_INODES)?;
         if free >= STEP / 2 {
             self.refill()?;
             return Ok(if free < NEARLY_FULL || has_few_inodes {

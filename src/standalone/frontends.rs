@@ -91,17 +91,17 @@ impl<'a> Frontends<'a> {
         } = self;
         let client =
             &(backend.client).with_https(network.as_ref().map_or(&startup.https, |it| &it.https).clone());
-        let (scheme, host) = (
-            client.options().tls.http_scheme(),
-            network.as_ref().map(|it| &*it.host),
-        );
+        let scheme = client.options().tls.http_scheme();
+        let host = network.as_ref().map(|it| &*it.host);
         let entrance = network.as_ref().map(|it| it.entrance.clone());
-        let (public_url, s3_address) = (arguments.endpoint()?, s3.listener.local_addr()?);
+        let public_url = arguments.endpoint()?;
+        let s3_address = s3.listener.local_addr()?;
         startup.own_key = Some(credentials.id().to_owned());
         startup.turns_sign_on_off = startup.sign_on.is_none();
         let started = startup.run(client, say).await;
         started.map_err(|error| format!("{error} (--apply)"))?;
-        let (sign_on, problems) = (startup.sign_on.clone(), startup.problems.clone());
+        let sign_on = startup.sign_on.clone();
+        let problems = startup.problems.clone();
         let condition = || Condition {
             problems: problems.all(),
             entrance: entrance.clone(),

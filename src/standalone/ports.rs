@@ -137,7 +137,8 @@ async fn http_port(listener: TcpListener) -> Result<HttpPort> {
         // Use 127.0.0.1: a listener on `::` accepts IPv4 too, and a container may have no `::1`.
         reached.set_ip(LOCALHOST[0]);
     }
-    let (mut local, mut reserved) = (reached.to_string(), None);
+    let mut local = reached.to_string();
+    let mut reserved = None;
     let named = lookup_host(("localhost", reached.port())).await;
     if named.is_ok_and(|mut named| named.any(|named| named == reached))
         && let Ok(socket) = reserve((LOCALHOST[usize::from(reached.is_ipv4())], reached.port()).into())

@@ -61,7 +61,9 @@ impl Servers<'_> {
     /// MetaServer applies a log entry.
     async fn wait(&self, lacks: impl AsyncFn(GetNodeStatusResponse) -> Result<Option<String>>) -> Result<()> {
         let began = Instant::now();
-        let (mut changed, mut applied, mut said) = (began, None, false);
+        let mut changed = began;
+        let mut applied = None;
+        let mut said = false;
         loop {
             let status = self.status().await?;
             if std::mem::replace(&mut applied, status.applied_index) != applied {
@@ -89,9 +91,10 @@ impl Servers<'_> {
         let lacks = async |status: GetNodeStatusResponse| {
             let alone = status.members.len().max(self.settings.config.raft.peers.len()) <= 1;
             if status.leader.is_none() {
-                return match !alone && began.elapsed() > ELECTION {
-                    true => Err(NO_MAJORITY.into()),
-                    false => Ok(Some("the MetaServer has no leader".to_owned())),
+                return if !alone && began.elapsed() > ELECTION {
+                    Err(NO_MAJORITY.into())
+                } else {
+                    Ok(Some("the MetaServer has no leader".to_owned()))
                 };
             }
             let own = &self.settings.peer.grpc_addr;
@@ -116,7 +119,8 @@ impl Servers<'_> {
     /// MetaServer. First begins a new epoch, which skips block numbers, so that the newer blocks are neither
     /// overwritten nor deleted.
     pub async fn accept_older_state(&self, dir: &Directory) -> Result<()> {
-        let (status, served) = (self.status().await?, dir.served()?);
+        let status = self.status().await?;
+        let served = dir.served()?;
         let is_older = self
             .state
             .read(|view| lacks_position(view, &status.cluster_id, &served))?;
@@ -158,7 +162,8 @@ impl Servers<'_> {
         };
         let names: Vec<_> = users.iter().filter(is_lost).map(|user| &*user.name).collect();
         if !names.is_empty() {
-            let (file, names) = (dir.join(Secrets::FILE), names.join(", "));
+            let file = dir.join(Secrets::FILE);
+            let names = names.join(", ");
             say(&format!(
                 "warning: {} does not decrypt keys of these users: {names}",
                 file.display()
@@ -175,7 +180,8 @@ impl Servers<'_> {
             .into_iter()
             .find(|server| server.id == id && server.addr != addr)
         {
-            let (id, own_from) = (moved.id, moved.own_from);
+            let id = moved.id;
+            let own_from = moved.own_from;
             // The proposal may fail if this node is not the leader. The leader then accepts the new address once the
             // old address has gone silent.
             let _ = self
@@ -202,7 +208,8 @@ impl Servers<'_> {
                 let silent = || "the MetaServer has no report of the DataServer".to_owned();
                 return Ok(Some(upkeep.conflicts.first().map_or_else(silent, Clone::clone)));
             };
-            let (needed, known) = (self.settings.config.cluster.min_write_replicas, upkeep.data_servers.len());
+            let needed = self.settings.config.cluster.min_write_replicas;
+            let known = upkeep.data_servers.len();
             if known < needed as usize {
                 return Err(format!(
                     "a write needs {needed} DataServers, and there is only {known}: set cluster.default_replication to 1 in \
@@ -233,12 +240,13 @@ impl Servers<'_> {
         let is_full = store
             .space()
             .is_ok_and(|space| space.free < self.settings.config.scheduler.block_size);
-        let full = match status.free_space < status.wanted_space {
-            true => Some((
+        let full = if status.free_space < status.wanted_space {
+            Some((
                 &*self.settings.data_dir,
                 format!(" ({} free)", mebibytes(status.free_space)),
-            )),
-            false => is_full.then(|| (store.dir(), String::new())),
+            ))
+        } else {
+            is_full.then(|| (store.dir(), String::new()))
         };
         match (&full, was_full) {
             (Some((dir, free)), false) => say(&format!(

@@ -111,8 +111,8 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
 /// Copies data in both directions until the server closes the connection. The relay needs no idle timeout, because the
 /// server's timeouts also detect a vanished client.
 async fn pass_on(client: Stream, mut server: TcpStream) -> io::Result<()> {
-    let ((from_client, mut to_client), (from_server, mut to_server)) =
-        (tokio::io::split(client), server.split());
+    let (from_client, mut to_client) = tokio::io::split(client);
+    let (from_server, mut to_server) = server.split();
     let requests = async {
         // Ignore an error in this direction, and keep forwarding responses: the server may have sent an explanation.
         let _ = copy_buf(&mut BufReader::with_capacity(BUFFER, from_client), &mut to_server).await;

@@ -93,7 +93,8 @@ impl Restore {
     /// Finds the backup, and checks that the directory is new or holds an unfinished restore of that backup. Returns
     /// `None` if there is nothing to restore.
     pub async fn begin(arguments: &ServerArguments, dir: &Directory) -> Result<Option<Restore>> {
-        let (marker, shown) = (dir.path.join(RESTORING), dir.path.display());
+        let marker = dir.path.join(RESTORING);
+        let shown = dir.path.display();
         let begun = match fs::read_to_string(&marker) {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             read => Some(read.map_err(|error| durable::with_path(&marker, &error))?),
@@ -107,9 +108,10 @@ impl Restore {
             )
         };
         let Some(from) = &arguments.restore else {
-            return match marker.exists() {
-                true => Err(unfinished(begun.as_deref().unwrap_or("LOCATION")).into()),
-                false => Ok(None),
+            return if marker.exists() {
+                Err(unfinished(begun.as_deref().unwrap_or("LOCATION")).into())
+            } else {
+                Ok(None)
             };
         };
         if begun.is_none() && (dir.has_state()? || !dir.data_server_id()?.is_empty()) {
@@ -119,7 +121,8 @@ impl Restore {
         let (place, name) = open(arguments, from)?;
         let begun_name = begun.as_deref().and_then(|begun| begun.trim().rsplit('/').next());
         let chosen = place.choose(name.or(begun_name.map(str::to_owned)), true).await?;
-        let (standing, manifest) = (chosen.standing(), chosen.manifest);
+        let standing = chosen.standing();
+        let manifest = chosen.manifest;
         if let Some(begun) = begun.as_deref().filter(|_| begun_name != Some(&manifest.name)) {
             return Err(unfinished(begun).into());
         }
@@ -160,7 +163,8 @@ impl Restore {
         }
         for damage in &report.damage {
             let bundle = damage.bundle.as_deref().unwrap_or("the backup lacks blocks:");
-            let (count, first) = (damage.files.len(), &damage.files[..damage.files.len().min(NAMED)]);
+            let count = damage.files.len();
+            let first = &damage.files[..damage.files.len().min(NAMED)];
             say(&format!(
                 "warning: {bundle} {}. {count} files are not whole, and `minfs fsck` names all: {first:?}",
                 damage.what
@@ -184,7 +188,8 @@ impl Progress for Tenths {
     }
 
     fn moved(&self, bytes: u64) {
-        let (before, all) = (self.done.fetch_add(bytes, Relaxed), self.all.load(Relaxed).max(1));
+        let before = self.done.fetch_add(bytes, Relaxed);
+        let all = self.all.load(Relaxed).max(1);
         if all >= LONG && (before + bytes) * 10 / all > before * 10 / all {
             say(&format!(
                 "restored {} of {}",

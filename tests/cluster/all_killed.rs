@@ -71,7 +71,8 @@ async fn no_acknowledged_change_is_lost_when_all_nodes_are_killed() {
                         })
                         .collect()
                 };
-                let (now, then) = (ids(&now.blocks), ids(&blocks.blocks));
+                let now = ids(&now.blocks);
+                let then = ids(&blocks.blocks);
                 assert_eq!(now, then, "{path} through node {n}");
             }
         }

@@ -80,7 +80,8 @@ async fn stats(
     most: usize,
     mut go_on: impl AsyncFnMut() -> bool,
 ) -> Vec<Duration> {
-    let (begun, mut took) = (Instant::now(), Vec::new());
+    let begun = Instant::now();
+    let mut took = Vec::new();
     while took.len() < most && go_on().await {
         let asked = Instant::now();
         client.stat("/beside").await.unwrap();

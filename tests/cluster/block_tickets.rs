@@ -157,7 +157,8 @@ async fn more_than_was_allocated_is_refused(site: &Site) {
             assert_eq!(site.stream(block, &too_much).await, Err(Code::PermissionDenied));
         }
         // The refusal does not wait for data that are declared, nor for the end of those that are not.
-        let (peer, length) = (site.peer(&block.locations[1]), Some(block.size + 1));
+        let peer = site.peer(&block.locations[1]);
+        let length = Some(block.size + 1);
         for (length, data) in [(length, Vec::new()), (None, too_much)] {
             let open = testing::write_and_wait(
                 &peer,
@@ -178,7 +179,8 @@ async fn more_than_was_allocated_is_refused(site: &Site) {
     site.holds_nothing().await;
 
     // The port for old clients needs no ticket. What it has taken cannot be copied with one.
-    let (block, [one, other]) = (&blocks[1], [0, 1].map(|n| site.data.addr(n)));
+    let block = &blocks[1];
+    let [one, other] = [0, 1].map(|n| site.data.addr(n));
     let old_port = testing::peer(&address_for_old_clients(&one));
     testing::write(&old_port, testing::metadata(block.id, &[]), b"xx")
         .await
@@ -215,7 +217,8 @@ async fn blocks_of_an_ended_write_are_deleted_at_once(site: &Site) {
             });
         blocks.collect::<Vec<_>>()
     };
-    let (before, blocks) = (site.data.replicas(), allocate().await);
+    let before = site.data.replicas();
+    let blocks = allocate().await;
     assert_eq!(site.stream(&blocks[0], &[7; BLOCK]).await, Ok(Vec::new()));
     site.anna.delete("/plain", false).await.unwrap();
     // The ticket is still valid, but neither a repeated request nor a renewal gives a new one.
@@ -231,7 +234,8 @@ async fn blocks_of_an_ended_write_are_deleted_at_once(site: &Site) {
 
 async fn a_ticket_stores_its_block_once(site: &Site) {
     let allocated = site.anna.allocate("/once", 1_000).await.unwrap();
-    let (block, data) = (&allocated.blocks[0], content(1, 1_000));
+    let block = &allocated.blocks[0];
+    let data = content(1, 1_000);
     let stored = site.batch(block, &data, 128).await;
     assert_eq!(stored.iter().filter(|result| result.code == 0).count(), 4);
     let finalize = Finalize {
@@ -248,7 +252,8 @@ async fn a_ticket_stores_its_block_once(site: &Site) {
 }
 
 async fn bytes_beyond_the_size_of_a_file_are_removed(site: &Site) {
-    let (data, mut files) = (content(3, BLOCK), Vec::new());
+    let data = content(3, BLOCK);
+    let mut files = Vec::new();
     // From a file to a file, from a file to a pack, and within a pack. The last is written after it is finalized.
     for (written, size, is_late) in [
         (BLOCK, BLOCK - 1, false),
@@ -263,12 +268,11 @@ async fn bytes_beyond_the_size_of_a_file_are_removed(site: &Site) {
             ..Finalize::default()
         };
         let finalize = site.anna.finalize(path.as_str(), &allocated, finalize);
-        let (stored, finalized) = match is_late {
-            false => (write.await, finalize.await),
-            true => {
-                let finalized = finalize.await;
-                (write.await, finalized)
-            }
+        let (stored, finalized) = if is_late {
+            let finalized = finalize.await;
+            (write.await, finalized)
+        } else {
+            (write.await, finalize.await)
         };
         assert!(
             stored == Ok(Vec::new()) && finalized.is_ok(),
@@ -294,7 +298,8 @@ async fn stalled_writes_leave_room_for_others(site: &Site) {
         let mut peer = site.peer(&site.data.addr(n));
         tokio::spawn(async move { code(peer.write_block(messages).await) })
     };
-    let (blocks, mut stalled) = (site.allocate(14 * BLOCK).await, Vec::new());
+    let blocks = site.allocate(14 * BLOCK).await;
+    let mut stalled = Vec::new();
     // Half of the places on each DataServer, whether the block comes from anna or from the other DataServer.
     for (n, block) in blocks[..12].iter().enumerate() {
         stalled.push(stall(n % 2, block));
@@ -332,7 +337,8 @@ async fn strangers_get_no_connection(site: &Site) {
         .iter()
         .map(|addr| address_for_old_clients(addr))
         .collect();
-    let (old_port, port) = (testing::peer(&old_ports[0]), site.peer(&block.locations[0]));
+    let old_port = testing::peer(&old_ports[0]);
+    let port = site.peer(&block.locations[0]);
     for mut peer in [old_port.clone(), port] {
         assert_eq!(code(peer.copy_block(copy.clone()).await), Code::PermissionDenied);
     }
@@ -352,7 +358,8 @@ async fn a_new_data_server_gets_only_its_own_blocks(site: &mut Site) {
     site.wait_for_keys(3).await;
     // It gets blocks only after a later heartbeat than the one that brought the keys.
     until("it gets blocks", EVENTUALLY, async || {
-        let (blocks, new) = (site.allocate(3 * BLOCK).await, site.data.addr(2));
+        let blocks = site.allocate(3 * BLOCK).await;
+        let new = site.data.addr(2);
         blocks
             .iter()
             .find(|block| block.locations.contains(&new))

@@ -251,11 +251,9 @@ async fn a_stale_clone_locks_no_acknowledged_block_out() {
         ..Setup::with_nodes(1)
     })
     .await;
-    let (client, servers, local) = (
-        cluster.any_client().await,
-        cluster.servers(),
-        cluster.dir().join("local"),
-    );
+    let client = cluster.any_client().await;
+    let servers = cluster.servers();
+    let local = cluster.dir().join("local");
     let mut data = DataServers::new(cluster.servers(), 2);
     let often = ["--heartbeat-interval", "200ms"];
     let serves_at = async |addr: String| {
@@ -315,7 +313,8 @@ async fn a_moved_meta_server_gives_out_other_block_numbers_than_its_old_director
 async fn data_servers_follow_an_old_directory_of_the_only_meta_server_after_a_recovery() {
     let _turn = shared_turn();
     let mut cluster = stopped(1).await;
-    let (dir, old) = (cluster.data_dir(0).to_owned(), cluster.copy());
+    let dir = cluster.data_dir(0).to_owned();
+    let old = cluster.copy();
     cluster.start(0);
     let client = cluster.any_client().await;
     client.create("/later", FileType::File).await.unwrap();

@@ -74,11 +74,9 @@ async fn put_across(client: &Client, before: usize, fault: impl FnOnce()) -> Vec
         read_back: true,
         ..TransferOptions::default()
     };
-    let (files, bytes, mut fault) = (
-        Files::new(client.clone(), options),
-        content(7, 10 * BLOCK + 999),
-        Some(fault),
-    );
+    let files = Files::new(client.clone(), options);
+    let bytes = content(7, 10 * BLOCK + 999);
+    let mut fault = Some(fault);
     let begun = files.begin("/f", bytes.len() as u64).await.unwrap();
     let pieces = futures::stream::iter(bytes.chunks(BLOCK).enumerate()).map(|(index, piece)| {
         fault
@@ -165,7 +163,8 @@ async fn a_block_whose_data_servers_are_dead_is_placed_anew() {
 async fn a_put_does_not_wait_for_a_paused_data_server_while_others_are_dead() {
     let _turn = shared_turn();
     let (_cluster, client, mut data) = site("off").await;
-    let (paused, began) = (Pid::from_raw(data.process(2) as i32).unwrap(), Instant::now());
+    let paused = Pid::from_raw(data.process(2) as i32).unwrap();
+    let began = Instant::now();
     put_across(&client, 0, || {
         (0..2).for_each(|n| data.kill(n));
         kill_process(paused, Signal::STOP).unwrap();
@@ -270,11 +269,10 @@ async fn a_ticket_for_shards_stores_only_its_shard_on_each_data_server() {
     let Ok(Outcome::Allocated(mut allocated)) = client.change(allocate).await else {
         panic!("nothing is allocated")
     };
-    let (block, scheme) = (allocated.blocks.remove(0), "2+1".parse::<Scheme>().unwrap());
-    let (writes, addr) = (
-        DirectWrites::new(client.options().tls.clone()),
-        &block.shards.as_ref().unwrap().locations[0],
-    );
+    let block = allocated.blocks.remove(0);
+    let scheme = "2+1".parse::<Scheme>().unwrap();
+    let writes = DirectWrites::new(client.options().tls.clone());
+    let addr = &block.shards.as_ref().unwrap().locations[0];
     let ticket = client.renew_ticket(&block).await.unwrap().ticket;
     let write = async |number: BlockId, length: u64| {
         let data = Bytes::from(vec![1; length as usize]);
@@ -291,7 +289,8 @@ async fn a_ticket_for_shards_stores_only_its_shard_on_each_data_server() {
             .await;
         sent.map(drop).map_err(|status| status.code())
     };
-    let (id, size) = (BlockId(block.id), scheme.shard_bytes(1_000_000));
+    let id = BlockId(block.id);
+    let size = scheme.shard_bytes(1_000_000);
     for (number, length) in [
         (id, size),
         (scheme.shard(id, 1), size),
@@ -341,10 +340,8 @@ async fn a_short_stall_affects_only_the_blocks_of_its_time() {
     let signal = |signal| {
         (0..2).for_each(|n| kill_process(Pid::from_raw(data.process(n) as i32).unwrap(), signal).unwrap())
     };
-    let (files, bytes) = (
-        Files::new(client.clone(), TransferOptions::default()),
-        content(7, BLOCKS * BLOCK),
-    );
+    let files = Files::new(client.clone(), TransferOptions::default());
+    let bytes = content(7, BLOCKS * BLOCK);
     let begun = files.begin("/f", bytes.len() as u64).await.unwrap();
     // The source gives four blocks a second, so the upload lasts well beyond the stall.
     let paced = futures::stream::iter(bytes.chunks(BLOCK)).then(async |piece| {

@@ -123,7 +123,8 @@ async fn no_port_is_locked_by_silent_connections_or_by_a_lack_of_descriptors() {
     .await;
     let data = DataServers::started(&cluster, 1).await;
     let gateway = gateway(&cluster.servers());
-    let (node, s3) = (cluster.node(0), gateway.endpoint.replace("http://", ""));
+    let node = cluster.node(0);
+    let s3 = gateway.endpoint.replace("http://", "");
     let ports = [
         (
             "clients",

@@ -137,7 +137,8 @@ async fn for_each<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
 ) -> Vec<T> {
     let turns = Arc::new(Semaphore::new(CONNECTING));
     let begun = (0..count).map(|n| {
-        let (turns, work) = (turns.clone(), begin(n));
+        let turns = turns.clone();
+        let work = begin(n);
         tokio::spawn(async move {
             let _turn = turns.acquire().await.unwrap();
             work.await

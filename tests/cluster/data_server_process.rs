@@ -72,7 +72,8 @@ impl Process {
 async fn complete_blocks_survive_a_kill_during_a_write() {
     let _turn = shared_turn();
     let meta = MetaServer::start();
-    let (dir_a, dir_b) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let dir_a = TempDir::new().unwrap();
+    let dir_b = TempDir::new().unwrap();
     let to = ["--metaserver", &meta.addr];
     let mut a = Process::start(&meta, "a", dir_a.path(), &to).await;
     let b = Process::start(&meta, "b", dir_b.path(), &to).await;

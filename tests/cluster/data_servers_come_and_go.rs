@@ -83,7 +83,8 @@ async fn a_killed_data_server_soon_gets_no_more_blocks() {
             at: leader,
             files: beats_at as u32 * 1_000_000,
         };
-        let (all, rest) = (addresses(&data, &[0, 1, 2, 3]), addresses(&data, &[0, 1, 3]));
+        let all = addresses(&data, &[0, 1, 2, 3]);
+        let rest = addresses(&data, &[0, 1, 3]);
         stream.settles_on("all get blocks", &all).await;
         data.kill(2);
         stream.settles_on("the killed one gets none", &rest).await;
@@ -181,7 +182,8 @@ async fn each_data_directory_has_its_own_id_and_a_copy_is_refused() {
         }
     }
     data.start_with(3, &["--heartbeat-interval", "1s"]);
-    let (there, copy) = (data.addr(0), data.addr(3));
+    let there = data.addr(0);
+    let copy = data.addr(3);
     let conflict = format!("at {there} and at {copy}");
     eventually("the copy logs the conflict", async || {
         data.log(3).contains(&conflict)
@@ -221,7 +223,8 @@ async fn blocks_of_another_cluster_are_never_deleted_and_never_used() {
     let local = tempfile::tempdir().unwrap();
     let file = |seed: u64| {
         // Each block has a file of its own, which is compared later.
-        let (path, bytes) = (local.path().join(seed.to_string()), content(seed, WITH_FILE));
+        let path = local.path().join(seed.to_string());
+        let bytes = content(seed, WITH_FILE);
         fs::write(&path, &bytes).unwrap();
         (path, bytes)
     };

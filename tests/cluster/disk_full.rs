@@ -77,7 +77,8 @@ async fn a_leader_without_space_transfers_leadership_and_can_lead_again_with_spa
         return;
     };
     let leader = cluster.leader().await;
-    let (all, others) = (cluster.all(), cluster.others(leader));
+    let all = cluster.all();
+    let others = cluster.others(leader);
     let load = Load::start(&cluster, "/load", &all, 1).await;
     load.goes_on_through(&all, 20).await;
     let term = cluster.answers(leader).await.term;
@@ -120,7 +121,8 @@ async fn a_follower_with_a_full_disk_keeps_running_and_catches_up() {
     };
     let leader = cluster.leader().await;
     let others = cluster.others(leader);
-    let (full, healthy) = (others[0], [leader, others[1]]);
+    let full = others[0];
+    let healthy = [leader, others[1]];
     let load = Load::start(&cluster, "/load", &healthy, 2).await;
     load.goes_on(20).await;
 

@@ -37,7 +37,8 @@ async fn write(cluster: &Cluster, name: &str, count: u64) {
 }
 
 async fn write_of_size(cluster: &Cluster, name: &str, count: u64, size: usize) {
-    let (servers, name) = (cluster.servers(), name.to_owned());
+    let servers = cluster.servers();
+    let name = name.to_owned();
     let write = move || {
         let local = tempfile::tempdir().unwrap();
         for n in 0..count {

@@ -29,12 +29,14 @@ async fn on_three_hosts(
     cluster.write_config("config.yaml", &cluster.all());
     (0..3).for_each(|n| cluster.bootstrap(n));
     cluster.complete().await;
-    let (data, client) = (DataServers::new(cluster.servers(), 3), cluster.any_client().await);
+    let data = DataServers::new(cluster.servers(), 3);
+    let client = cluster.any_client().await;
     (cluster, data, client)
 }
 
 fn start(data: &mut DataServers, n: usize, host: &str, more: &[&str]) {
-    let (id, address) = (format!("ds-{n}"), data.addr(n).replace("localhost", host));
+    let id = format!("ds-{n}");
+    let address = data.addr(n).replace("localhost", host);
     let arguments = [
         "--id",
         &id,
@@ -216,7 +218,8 @@ async fn a_factor_is_not_lowered_while_a_replica_is_bad_unnoticed() {
     (0..2).for_each(|n| start(&mut data, n, HOSTS[n], &no_checks));
     data.alive(&client, 2).await;
     // Too large for a pack.
-    let (local, stored) = (cluster.dir().join("local"), content(1, 300 << 10));
+    let local = cluster.dir().join("local");
+    let stored = content(1, 300 << 10);
     std::fs::write(&local, &stored).unwrap();
     for (path, is_removed) in [("/rotten", false), ("/removed", true)] {
         put(&servers, &local, path);
@@ -224,9 +227,10 @@ async fn a_factor_is_not_lowered_while_a_replica_is_bad_unnoticed() {
         let (_, file) = data.blocks(0).pop_last().unwrap();
         let mut bytes = std::fs::read(&file).unwrap();
         bytes[5000] ^= 1;
-        match is_removed {
-            true => std::fs::remove_file(&file).unwrap(),
-            false => std::fs::write(&file, bytes).unwrap(),
+        if is_removed {
+            std::fs::remove_file(&file).unwrap();
+        } else {
+            std::fs::write(&file, bytes).unwrap();
         }
         let lower = || {
             ended(

@@ -39,7 +39,8 @@ fn curl(arguments: &[&str]) -> Output {
 fn a_server_takes_all_from_the_environment_and_its_links_work() {
     let _turn = turn();
     let dir = tempfile::tempdir().unwrap();
-    let (secret, key) = (dir.path().join("secret"), dir.path().join("key"));
+    let secret = dir.path().join("secret");
+    let key = dir.path().join("key");
     fs::write(&secret, "\u{feff}a-secret-of-anna\r\n").unwrap();
     fs::write(&key, "anna\na-secret-of-anna\n").unwrap();
     let port = Port::free();

@@ -41,7 +41,8 @@ async fn contents_outlive_the_leader_and_reach_data_servers() {
 
     let mut written = Vec::new();
     for (n, size) in SIZES.into_iter().enumerate() {
-        let (path, bytes) = (format!("/before-{n}"), content(n as u64, size));
+        let path = format!("/before-{n}");
+        let bytes = content(n as u64, size);
         put_bytes(&files, &path, &bytes).await;
         // At once: it waits until DataServers have the block.
         assert!(read_by_old_client(&cluster, &path).await == bytes, "{path}");
@@ -50,7 +51,8 @@ async fn contents_outlive_the_leader_and_reach_data_servers() {
 
     (0..3).for_each(|n| data.kill(n));
     for (n, size) in SIZES.into_iter().enumerate() {
-        let (path, bytes) = (format!("/without-{n}"), content(100 + n as u64, size));
+        let path = format!("/without-{n}");
+        let bytes = content(100 + n as u64, size);
         put_bytes(&files, &path, &bytes).await;
         written.push((path, bytes));
     }

@@ -84,10 +84,8 @@ impl Site {
     }
 
     async fn has(&self, path: &str, bytes: &[u8]) -> bool {
-        let (files, copy) = (
-            Files::new(self.admin.clone(), TransferOptions::default()),
-            self.cluster.dir().join("copy"),
-        );
+        let files = Files::new(self.admin.clone(), TransferOptions::default());
+        let copy = self.cluster.dir().join("copy");
         files.get(path, &copy, &|_| ()).await.unwrap();
         fs::read(copy).unwrap() == bytes
     }
@@ -268,7 +266,8 @@ async fn every_port_refuses_intruders_and_records_them() {
     let bytes = content(1, 300_000);
     let block = site.put("/secret", &bytes).await;
     let before = (site.admin.list("/").await.unwrap(), site.data.blocks(0));
-    let (node, data) = (site.cluster.node(0), site.data.addr(0));
+    let node = site.cluster.node(0);
+    let data = site.data.addr(0);
     for (name, cannot_connect, tls) in site.intruders() {
         for path in all_calls() {
             let call = path.rsplit('/').next().unwrap();

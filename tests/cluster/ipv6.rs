@@ -34,11 +34,10 @@ async fn servers_are_reached_over_ipv6_and_show_when_certificates_expire() {
     }
     data.alive(&cluster.any_client().await, 2).await;
 
-    let (admin, local) = (cluster.security_dir("admin"), cluster.dir().join("file"));
-    let (secured, path) = (
-        ["--security-dir", admin.to_str().unwrap()],
-        local.to_str().unwrap(),
-    );
+    let admin = cluster.security_dir("admin");
+    let local = cluster.dir().join("file");
+    let secured = ["--security-dir", admin.to_str().unwrap()];
+    let path = local.to_str().unwrap();
     std::fs::write(&local, content(1, 300_000)).unwrap();
     done(
         &cluster.servers(),

@@ -37,7 +37,8 @@ async fn read(files: &Files, opened: &Opened, range: std::ops::Range<u64>) -> Ve
 async fn a_file_of_625_tib_is_read_in_pages_checked_and_deleted() {
     let _turn = shared_turn();
     let (cluster, _data_servers) = one_node().await;
-    let (client, servers) = (cluster.any_client().await, cluster.servers());
+    let client = cluster.any_client().await;
+    let servers = cluster.servers();
     claim(&client, "/a", 64 << 30).await;
     repeat(&client, "/a", 1000, "/b").await;
     repeat(&client, "/b", 10, "/c").await;
@@ -51,7 +52,8 @@ async fn a_file_of_625_tib_is_read_in_pages_checked_and_deleted() {
         FileSystemClient::new(cluster.channel(0)).locate(request).await
     };
     assert_eq!(locate("/a").await.unwrap().into_inner().blocks.len(), 16_384);
-    let (mut old, path) = (cluster.raw(0), || "/c".to_owned());
+    let mut old = cluster.raw(0);
+    let path = || "/c".to_owned();
     let blocks = requests::locations(&path(), 0);
     for refused in [
         locate("/c").await.map(drop),
@@ -123,7 +125,8 @@ async fn all_pages_have_the_content_that_was_opened() {
     // Without a DataServer no file is rewritten. The MetaServer has the content of this block.
     data_servers.kill(0);
     repeat(&client, "/piece", 700, "/some").await;
-    let (expected, size) = (piece.repeat(2100), 7 * 2100);
+    let expected = piece.repeat(2100);
+    let size = 7 * 2100;
     let mut opened = Vec::new();
     for path in ["/replaced", "/renamed", "/d/moved", "/rewritten"] {
         repeat(&client, "/some", 3, path).await;

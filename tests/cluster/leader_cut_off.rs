@@ -165,7 +165,8 @@ async fn sleeper(mode: &'static str) {
         let (next, _) = cluster.new_leader(&rest, term).await;
         cluster.touch(next, &path).await;
         let reads = (0..8).map(|_| {
-            let (mut client, request) = (at_sleeper.clone(), request.clone());
+            let mut client = at_sleeper.clone();
+            let request = request.clone();
             tokio::spawn(async move { client.get_node_info(request).await })
         });
         let reads: Vec<_> = reads.collect();

@@ -62,6 +62,8 @@ async fn no_acknowledged_change_is_lost_when_leaders_are_killed_under_load() {
 
 fn summary(times: &mut [Duration]) -> String {
     times.sort_unstable();
-    let (least, median, most) = (times[0], times[times.len() / 2], times[times.len() - 1]);
+    let least = times[0];
+    let median = times[times.len() / 2];
+    let most = times[times.len() - 1];
     format!("least {least:.2?}, median {median:.2?}, most {most:.2?}")
 }

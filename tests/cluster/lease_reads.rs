@@ -35,7 +35,8 @@ fn restart_with_short_lease(cluster: &mut Cluster, n: usize) {
 async fn followers_that_restart_elect_nobody_while_their_leader_has_its_lease() {
     let _turn = shared_turn();
     let (mut cluster, leader) = formed().await;
-    let (rest, term) = (cluster.others(leader), cluster.answers(leader).await.term);
+    let rest = cluster.others(leader);
+    let term = cluster.answers(leader).await.term;
     let before_the_lease = Instant::now();
     cluster.touch(leader, "/a").await;
     cluster.pause(leader);

@@ -75,7 +75,8 @@ async fn sighup_reopens_the_log_file_and_no_line_is_lost() {
 
     let logs = cluster.dir().join("logs");
     let path = |name: &str, n: usize| logs.join(format!("{name}.log.{n}"));
-    let (meta_log, ds_log) = (logs.join("meta.log"), logs.join("ds.log"));
+    let meta_log = logs.join("meta.log");
+    let ds_log = logs.join("ds.log");
     eventually("the DataServer logs", async || ds_log.exists()).await;
     let client = cluster.client(0).await;
     let busy = tokio::spawn(async move {
@@ -134,10 +135,8 @@ async fn a_metaserver_starts_in_a_read_only_working_directory() {
         .filter(|line| !line.starts_with("logging:"))
         .map(|line| format!("{line}\n"))
         .collect();
-    let (config_file, stderr) = (
-        cluster.dir().join("no-logging.yaml"),
-        cluster.dir().join("stderr"),
-    );
+    let config_file = cluster.dir().join("no-logging.yaml");
+    let stderr = cluster.dir().join("stderr");
     fs::write(&config_file, config).unwrap();
     let process = Command::new(env!("CARGO_BIN_EXE_metaserver"))
         .arg("--config")

@@ -78,10 +78,8 @@ async fn every_node_is_replaced_by_one_with_another_name() {
     let writers = Writers::start(&cluster, 3).await;
     for old in 0..3 {
         let new = cluster.start_new().await;
-        let (address, name) = (
-            cluster.node(new).grpc_addr.clone(),
-            cluster.node(old).name.clone(),
-        );
+        let address = cluster.node(new).grpc_addr.clone();
+        let name = cluster.node(old).name.clone();
         succeeds(&cluster, &["replace", "--no-wait", &name, &address]).await;
         // A later leader carries it out.
         let leader = cluster.leader_of(&cluster.running()).await;
@@ -302,7 +300,8 @@ async fn an_added_node_that_lost_its_disk_forms_no_cluster() {
 async fn a_replacement_ends_when_the_asked_leader_leaves() {
     let _turn = shared_turn();
     let mut cluster = Cluster::formed(Setup::with_nodes(1)).await;
-    let (name, asked) = (cluster.node(0).name.clone(), cluster.node(0).grpc_addr.clone());
+    let name = cluster.node(0).name.clone();
+    let asked = cluster.node(0).grpc_addr.clone();
     refused(&cluster, &["replace", &name, &asked], 5, "its own place").await;
     let new = cluster.start_new().await;
     let said = done(&asked, &["node", "replace", &name, &cluster.node(new).grpc_addr]);

@@ -47,7 +47,8 @@ async fn a_meta_server_is_ready_while_a_majority_is_there() {
         r#"minfs_requests_total{service="minfs.v1.FileSystem",method="Change.create",status="OK"}"#;
     let timed =
         r#"minfs_request_duration_seconds_count{service="minfs.v1.FileSystem",method="Change.create"}"#;
-    let (mut changes, mut times) = (0.0, 0.0);
+    let mut changes = 0.0;
+    let mut times = 0.0;
     for addr in &all {
         changes += metric(addr, answered).await.unwrap();
         times += metric(addr, timed).await.unwrap();
@@ -116,11 +117,10 @@ fn gateway_command(servers: &str) -> Command {
 #[tokio::test]
 async fn a_gateway_is_ready_while_a_meta_server_answers_and_counts_its_requests() {
     let _turn = standalone::turn();
-    let (dir, port) = (tempfile::tempdir().unwrap(), Port::free());
-    let (s3, of_server) = (
-        format!("127.0.0.1:{}", port.number),
-        format!("127.0.0.1:{}", port.monitoring()),
-    );
+    let dir = tempfile::tempdir().unwrap();
+    let port = Port::free();
+    let s3 = format!("127.0.0.1:{}", port.number);
+    let of_server = format!("127.0.0.1:{}", port.monitoring());
     let mut command = minfs("", &["server", "--s3", &s3, "--data"]);
     command
         .arg(dir.path())
@@ -303,10 +303,8 @@ fn every_alert_is_tested_and_explained() {
             .unwrap();
         assert!(output.status.success(), "{arguments:?}: {output:?}");
     }
-    let (tests, page) = (
-        ops("alerts_test.yml"),
-        std::fs::read_to_string(root.join("docs/reference/alerts.md")).unwrap(),
-    );
+    let tests = ops("alerts_test.yml");
+    let page = std::fs::read_to_string(root.join("docs/reference/alerts.md")).unwrap();
     let rules = ops("alerts.yml");
     let alerts: Vec<_> = rules
         .lines()

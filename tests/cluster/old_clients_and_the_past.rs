@@ -151,7 +151,8 @@ async fn an_old_client_overwrites_and_deletes_and_sees_nothing_of_the_past() {
     let sdk = Sdk(cluster.raw(follower));
     sdk.create("/d", FileType::Directory).await.unwrap();
 
-    let (first, second) = (content(1, BLOCK + 5), content(2, 9));
+    let first = content(1, BLOCK + 5);
+    let second = content(2, 9);
     sdk.write("/d/f", &first).await;
     assert!(sdk.read("/d/f").await == first);
     let old = sdk.stat("/d/f").await.unwrap();
@@ -217,7 +218,8 @@ async fn an_old_client_reads_a_joined_file_after_a_data_server_has_written_it_an
     }
     data.alive(&client, 3).await;
     let sdk = Sdk(cluster.raw(leader));
-    let (one, two) = (content(1, BLOCK + 5), content(2, BLOCK + 9));
+    let one = content(1, BLOCK + 5);
+    let two = content(2, BLOCK + 9);
     sdk.write("/one", &one).await;
     sdk.write("/two", &two).await;
     data.healthy(&client, EVENTUALLY).await;

@@ -28,7 +28,8 @@ async fn it_takes_serves_and_repairs_blocks_and_gets_no_keys() {
     cluster.form().await;
     cluster.add_user("legacy", "/", Right::Read).await;
     let old_port = address_for_old_clients(&cluster.servers());
-    let (mut data, admin) = (DataServers::new(old_port.clone(), 2), cluster.any_client().await);
+    let mut data = DataServers::new(old_port.clone(), 2);
+    let admin = cluster.any_client().await;
     data.start_with(1, &["--id", "ds-old", "--heartbeat-interval", "1s"]);
     data.alive(&admin, 1).await;
     data.report_to(cluster.servers());
@@ -47,7 +48,8 @@ async fn it_takes_serves_and_repairs_blocks_and_gets_no_keys() {
         said.contains("OLD DATASERVERS: ds-old.") && said.contains("OLD CLIENTS: everybody in 127.0.0.0/8"),
         "{said}"
     );
-    let (local, bytes) = (cluster.dir().join("local"), content(1, 300_000));
+    let local = cluster.dir().join("local");
+    let bytes = content(1, 300_000);
     std::fs::write(&local, &bytes).unwrap();
     minfs(&["put", local.to_str().unwrap(), "/file"]);
 

@@ -40,7 +40,8 @@ impl File {
     /// It has a stored block, patched ones of staged and of inline bytes, and a hole.
     async fn create(client: Client) -> File {
         client.create("/f", Kind::File).await.unwrap();
-        let (target, inode) = (Some("/f".into()), client.stat("/f").await.unwrap().inode);
+        let target = Some("/f".into());
+        let inode = client.stat("/f").await.unwrap().inode;
         let mut file = File {
             files: Files::new(client, TransferOptions::default()),
             handle: Some(Handle { target, inode }),
@@ -59,10 +60,13 @@ impl File {
 
     /// Writes the same bytes at these offsets. Many bytes need a single offset.
     async fn write(&mut self, offsets: &[usize], bytes: &[u8]) {
-        let (client, file, size) = (self.files.client(), self.handle.clone(), bytes.len() as u64);
+        let client = self.files.client();
+        let file = self.handle.clone();
+        let size = bytes.len() as u64;
         let mut source = Source::Content(bytes.to_vec().into());
         if bytes.len() > minfs_proto::blocks::MAX_INLINE_BYTES {
-            let (file, plan) = (file.clone(), None);
+            let file = file.clone();
+            let plan = None;
             let staged = client
                 .change(Operation::Stage(Stage {
                     file,
@@ -78,7 +82,9 @@ impl File {
                 let stored = self.files.store(block, staged.replication, part.to_vec().into());
                 stored.await.unwrap();
             }
-            let (first_block, offset, length) = (staged.blocks[0].id, 0, size);
+            let first_block = staged.blocks[0].id;
+            let offset = 0;
+            let length = size;
             source = Source::Staged(StagedBytes {
                 first_block,
                 offset,
@@ -92,7 +98,8 @@ impl File {
         for &offset in offsets {
             self.bytes.resize(self.bytes.len().max(offset + bytes.len()), 0);
             self.bytes[offset..][..bytes.len()].copy_from_slice(bytes);
-            let (offset, source) = (Some(offset as u64), Some(source.clone()));
+            let offset = Some(offset as u64);
+            let source = Some(source.clone());
             write.ranges.push(WriteRange { offset, source });
         }
         client.change(Operation::Write(write)).await.unwrap();
@@ -112,7 +119,8 @@ async fn an_old_client_reads_it_also_after_a_repair() {
     cluster.secure_with_old_clients(Mode::Required, "[127.0.0.0/8]");
     cluster.form().await;
     cluster.add_user("legacy", "/", Right::Write).await;
-    let (mut data, admin) = (DataServers::new(cluster.servers(), 3), cluster.any_client().await);
+    let mut data = DataServers::new(cluster.servers(), 3);
+    let admin = cluster.any_client().await;
     for n in 0..3 {
         data.start_secured(n, &cluster, Mode::Required, &["--legacy-networks", "127.0.0.0/8"]);
     }
@@ -179,7 +187,8 @@ async fn extents_need_a_ticket_and_come_in_bounded_pages() {
     let is_patched = |block: &Block| BlockId(block.id).is_patched();
     let kinds: Vec<_> = located.blocks.iter().map(is_patched).collect();
     assert_eq!(kinds, [false, true, true, true, true, true]);
-    let (patched, other) = (&located.blocks[1], &located.blocks[2]);
+    let patched = &located.blocks[1];
+    let other = &located.blocks[2];
     let ticket = admin.renew_ticket(patched).await.unwrap().ticket;
     let as_server = connect_with(&cluster.tls_of("ds-0", Mode::Required), &cluster.servers());
     let ask = async |channel, ticket| {

@@ -20,7 +20,8 @@ async fn a_put_gets_the_room_that_a_quota_has_and_gives_back_what_it_does_not_us
     let (cluster, _data_servers) = one_node().await;
     let client = cluster.any_client().await;
     client.create("/q", FileType::Directory).await.unwrap();
-    let (bytes, files) = (Some(20 * MIB), None);
+    let bytes = Some(20 * MIB);
+    let files = None;
     client.set_quota("/q", Quota { bytes, files }).await.unwrap();
     let files = Files::new(client.clone(), TransferOptions::default());
     let put = async |path: &str, has: u64, announced: Option<u64>| {
@@ -60,7 +61,8 @@ async fn a_request_of_much_work_gets_all_its_results_and_so_does_its_repeat() {
     };
     let mut service = FileSystemClient::new(connect(&cluster.node(0).grpc_addr));
     let mut send = async || {
-        let (operations, atomic) = ((0..60).map(copy).collect(), false);
+        let operations = (0..60).map(copy).collect();
+        let atomic = false;
         let request = requests::with_id("copies", v1::ChangeRequest { operations, atomic });
         service.change(request).await.unwrap().into_inner().results
     };

@@ -55,7 +55,8 @@ impl Proxy {
         client.set_nodelay(true)?;
         server.set_nodelay(true)?;
         server.write_all(&begun).await?;
-        let ((mut asked, mut to_client), (mut answered, mut to_server)) = (client.split(), server.split());
+        let (mut asked, mut to_client) = client.split();
+        let (mut answered, mut to_server) = server.split();
         let answers = async {
             let mut buffer = vec![0; CHUNK];
             while let length @ 1.. = answered.read(&mut buffer).await? {
@@ -92,7 +93,8 @@ impl Site {
             cluster.secure(tls);
         }
         cluster.form().await;
-        let (mut data, proxy) = (DataServers::new(cluster.servers(), 2), Arc::<Proxy>::default());
+        let mut data = DataServers::new(cluster.servers(), 2);
+        let proxy = Arc::<Proxy>::default();
         let mut addresses = Vec::new();
         for n in 0..2 {
             addresses.push(proxy.clone().before(data.addr(n)).await);
@@ -151,10 +153,8 @@ impl Site {
 
     async fn small_reads_move_few_bytes(&self, files: &Files) {
         for (path, offset) in [("/large", 2 * BLOCK - 4096), ("/packed", 2 * CHUNK + 5)] {
-            let (mut opened, expected) = (
-                files.open(path).await.unwrap(),
-                &self.bytes(path)[offset..][..4096],
-            );
+            let mut opened = files.open(path).await.unwrap();
+            let expected = &self.bytes(path)[offset..][..4096];
             // This one opens the connection.
             opened.read_at(offset as u64, 1).await.unwrap();
             let before = self.moved();
@@ -211,7 +211,8 @@ impl Site {
                     let distance = [0, 1, 2, 4097][usize::from(side % 4)];
                     (edges[usize::from(edge) % edges.len()] + distance).saturating_sub(1)
                 };
-                let (a, b) = (near(dice[0], dice[1]), near(dice[2], dice[3]));
+                let a = near(dice[0], dice[1]);
+                let b = near(dice[2], dice[3]);
                 let expected = &bytes[a.min(b).min(bytes.len())..a.max(b).min(bytes.len())];
                 let read = opened.read_at(a.min(b) as u64, a.abs_diff(b)).await.unwrap();
                 assert!(read == expected, "{path}: between {a} and {b}");
@@ -248,7 +249,8 @@ impl Site {
     }
 
     async fn it_reads_and_seeks_like_a_local_file(&self) {
-        let (bytes, mut opened) = (self.bytes("/large"), self.files.open("/large").await.unwrap());
+        let bytes = self.bytes("/large");
+        let mut opened = self.files.open("/large").await.unwrap();
         let mut all = Vec::new();
         opened.read_to_end(&mut all).await.unwrap();
         assert!(all == bytes);
@@ -271,7 +273,8 @@ impl Site {
     }
 
     async fn it_reads_the_version_that_was_opened(&self) {
-        let (client, old) = (self.files.client(), self.bytes("/large"));
+        let client = self.files.client();
+        let old = self.bytes("/large");
         client.create("/d", Kind::Directory).await.unwrap();
         client.copy("/large", "/d/f", false).await.unwrap();
         let directory = client.stat("/d").await.unwrap().inode;
@@ -306,8 +309,11 @@ impl Site {
     }
 
     async fn a_damaged_chunk_is_read_elsewhere(&self, path: &str) {
-        let (opened, bytes, offset) = (self.with_two_replicas(path).await, self.bytes(path), 2 * CHUNK);
-        let (n, id) = (self.first_replica(&opened), opened.blocks()[0].id);
+        let opened = self.with_two_replicas(path).await;
+        let bytes = self.bytes(path);
+        let offset = 2 * CHUNK;
+        let n = self.first_replica(&opened);
+        let id = opened.blocks()[0].id;
         let file = &self.data.blocks(n)[&id];
         let stored = std::fs::read(file).unwrap();
         let begins = stored.windows(32).position(|some| some == &bytes[..32]).unwrap();

@@ -50,7 +50,8 @@ fn cluster_of(nodes: usize) -> Cluster {
 
 /// Each path below `dir`, with the content of a file or the target of a link.
 fn tree(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let (mut found, mut open) = (BTreeMap::new(), vec![dir.to_owned()]);
+    let mut found = BTreeMap::new();
+    let mut open = vec![dir.to_owned()];
     while let Some(path) = open.pop() {
         let content = match fs::read_link(&path) {
             Ok(target) => format!("-> {}", target.display()).into(),
@@ -83,7 +84,8 @@ async fn compare(old: &Path, cluster: &mut Cluster) {
         };
         data.start_with(n, &[id, &["--heartbeat-interval", "200ms"]].concat());
     }
-    let (servers, client) = (cluster.servers(), cluster.any_client().await);
+    let servers = cluster.servers();
+    let client = cluster.any_client().await;
     until(
         "the DataServers report from their new addresses",
         EVENTUALLY,
@@ -143,7 +145,8 @@ async fn compare(old: &Path, cluster: &mut Cluster) {
                 ]
                 .concat(),
             );
-            let (found, expected) = (tree(&copy), tree(&old.join(name)));
+            let found = tree(&copy);
+            let expected = tree(&old.join(name));
             assert!(
                 found == expected,
                 "{name}: {:?} instead of {:?}",
@@ -250,7 +253,8 @@ async fn policies_bind(old: &Path, gateway: &Gateway) {
 /// With `crashed`, the node does not trust its state, and makes it anew from the snapshot and the log.
 async fn opens(format: u32, crashed: bool) {
     let _turn = shared_turn();
-    let (old, mut cluster) = (unpack(&format.to_string()), cluster_of(1));
+    let old = unpack(&format.to_string());
+    let mut cluster = cluster_of(1);
     fs::rename(old.path().join("meta-0"), cluster.data_dir(0)).unwrap();
     if crashed {
         fs::remove_dir_all(cluster.data_dir(0).join("lmdb")).unwrap();
@@ -316,8 +320,10 @@ fn convert(cluster: &Cluster, new: &Path, old: &[&Path], options: &[&str]) -> Ou
 #[tokio::test]
 async fn format_3_is_refused_with_the_way_out_and_converted() {
     let _turn = shared_turn();
-    let (old, mut cluster) = (unpack("3"), cluster_of(1));
-    let (new, meta) = (cluster.data_dir(0).to_owned(), old.path().join("meta-0"));
+    let old = unpack("3");
+    let mut cluster = cluster_of(1);
+    let new = cluster.data_dir(0).to_owned();
+    let meta = old.path().join("meta-0");
     let before = tree(&meta);
     fs::rename(&meta, &new).unwrap();
     cluster.start(0);
@@ -348,7 +354,8 @@ async fn format_3_is_refused_with_the_way_out_and_converted() {
 
 #[tokio::test]
 async fn a_data_server_of_the_first_release_keeps_its_default_id() {
-    let (old, cluster) = (unpack("3"), cluster_of(1));
+    let old = unpack("3");
+    let cluster = cluster_of(1);
     let mut data = DataServers::new(cluster.servers(), 1);
     fs::rename(old.path().join("ds-0"), data.data_dir(0)).unwrap();
     data.start_with(0, &[]);
@@ -360,7 +367,8 @@ async fn a_data_server_of_the_first_release_keeps_its_default_id() {
 #[tokio::test]
 async fn a_killed_cluster_of_format_3_is_converted_from_a_majority() {
     let _turn = shared_turn();
-    let (old, mut cluster) = (unpack("3-killed"), cluster_of(3));
+    let old = unpack("3-killed");
+    let mut cluster = cluster_of(3);
     let [behind, whole] = ["meta-0", "meta-1"].map(|name| old.path().join(name));
     let new = cluster.data_dir(0).to_owned();
     refused(
@@ -391,8 +399,10 @@ async fn a_killed_cluster_of_format_3_is_converted_from_a_majority() {
 
 #[tokio::test]
 async fn damaged_data_of_format_3_are_not_converted() {
-    let (old, cluster) = (unpack("3"), cluster_of(1));
-    let (meta, new) = (old.path().join("meta-0"), cluster.data_dir(0));
+    let old = unpack("3");
+    let cluster = cluster_of(1);
+    let meta = old.path().join("meta-0");
+    let new = cluster.data_dir(0);
     let files = tree(&meta.join("raft"))
         .into_iter()
         .map(|(path, bytes)| (meta.join("raft").join(path), bytes));

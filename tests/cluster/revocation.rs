@@ -102,7 +102,8 @@ async fn revoked_certificates_are_refused_everywhere_and_servers_get_new_ones() 
     let addresses = [node.grpc_addr.clone(), node.raft_addr.clone(), data.addr(1)];
 
     let copies = tempfile::tempdir().unwrap();
-    let (denied, no_ticket) = (Code::PermissionDenied, Code::Unauthenticated);
+    let denied = Code::PermissionDenied;
+    let no_ticket = Code::Unauthenticated;
     let of_users = [Code::Ok, denied, no_ticket];
     let stolen = [
         ("ann", Role::User, "ann".to_owned(), of_users),
@@ -121,7 +122,8 @@ async fn revoked_certificates_are_refused_everywhere_and_servers_get_new_ones() 
     ];
     let mut thieves = Vec::new();
     for (who, _, name, before) in &stolen {
-        let (dir, copy) = (cluster.security_dir(name), copies.path().join(name));
+        let dir = cluster.security_dir(name);
+        let copy = copies.path().join(name);
         let mut thief = Thief::new(who, &dir, &copy, addresses.clone()).await;
         assert_eq!(answers(&thief.channels).await, *before, "{who}");
         assert!(thief.reads_directly().await, "{who}");

@@ -115,7 +115,8 @@ fn settings_of_0_3_0() -> AttributeChange {
 async fn requests_are_understood_as_http_and_aws_say_or_refused() {
     let _turn = shared_turn();
     let (cluster, _data_servers) = cluster_of(1).await;
-    let (servers, client) = (cluster.servers(), cluster.any_client().await);
+    let servers = cluster.servers();
+    let client = cluster.any_client().await;
     done(&servers, &["mkdir", "/links", "/quota", "/stored", "/then"]);
     done(&servers, &["quota", "--bytes", "0", "/quota"]);
     let local = tempfile::NamedTempFile::new().unwrap();

@@ -84,7 +84,8 @@ async fn object_lock_binds_every_door_of_an_open_cluster() {
 async fn the_data_servers_of_an_open_cluster_keep_the_blocks_of_a_locked_version() {
     let _turn = shared_turn();
     let (cluster, _data_servers) = cluster_of(1).await;
-    let (servers, client) = (cluster.servers(), cluster.any_client().await);
+    let servers = cluster.servers();
+    let client = cluster.any_client().await;
     done(&servers, &["mkdir", "/b"]);
     let versioning = extended(VERSIONING, "Enabled".into());
     client.set_attributes("/b", versioning).await.unwrap();
@@ -98,7 +99,8 @@ async fn the_data_servers_of_an_open_cluster_keep_the_blocks_of_a_locked_version
         }),
     });
     client.change(configure).await.unwrap();
-    let (local, bytes) = (tempfile::NamedTempFile::new().unwrap(), content(1, 400_000));
+    let local = tempfile::NamedTempFile::new().unwrap();
+    let bytes = content(1, 400_000);
     std::fs::write(&local, &bytes).unwrap();
     put(&servers, local.path(), "/b/file");
 

@@ -42,7 +42,8 @@ fn forged_objects() -> [Value; 8] {
 async fn no_request_and_no_stored_value_harms_the_gateway() {
     let _turn = shared_turn();
     let (cluster, _data_servers) = cluster_of(1).await;
-    let (servers, client) = (cluster.servers(), cluster.any_client().await);
+    let servers = cluster.servers();
+    let client = cluster.any_client().await;
     let uploads = [
         ("0a", json!({"key": "k\r", "attributes": {}})),
         ("0b", json!({"key": "k".repeat(1025), "attributes": {}})),

@@ -83,7 +83,8 @@ async fn versions_stay_when_the_past_expires() {
 async fn lifecycle_rules_count_from_when_a_version_was_stored_or_replaced() {
     let _turn = shared_turn();
     let (mut cluster, _data_servers) = cluster_without_a_past().await;
-    let (servers, client) = (cluster.servers(), cluster.any_client().await);
+    let servers = cluster.servers();
+    let client = cluster.any_client().await;
     let local = tempfile::NamedTempFile::new().unwrap();
     let long_ago = SystemTime::now() - Duration::from_secs(100 * 24 * 3600);
     File::open(&local).unwrap().set_modified(long_ago).unwrap();

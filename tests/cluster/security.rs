@@ -36,8 +36,10 @@ struct Transfers {
 
 impl Transfers {
     fn start(client: Client) -> Transfers {
-        let (stop, done) = (Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default());
-        let (ends, count) = (stop.clone(), done.clone());
+        let stop = Arc::<AtomicBool>::default();
+        let done = Arc::<AtomicUsize>::default();
+        let ends = stop.clone();
+        let count = done.clone();
         let runtime = Handle::current();
         // The future of a transfer must stay on one thread.
         let task = tokio::task::spawn_blocking(move || runtime.block_on(transfer(client, &ends, &count)));
@@ -63,13 +65,15 @@ impl Transfers {
 async fn transfer(client: Client, ends: &AtomicBool, count: &AtomicUsize) {
     let files = Files::new(client, TransferOptions::default());
     let dir = tempfile::tempdir().unwrap();
-    let (local, copy) = (dir.path().join("local"), dir.path().join("copy"));
+    let local = dir.path().join("local");
+    let copy = dir.path().join("copy");
     while !ends.load(Ordering::Relaxed) {
         let n = count.load(Ordering::Relaxed);
         // Every other one is small: it takes another way to the DataServers.
         let bytes = content(n as u64, [2_000, 600_000][n % 2]);
         std::fs::write(&local, &bytes).unwrap();
-        let (from, remote) = (Content::open(&local).await.unwrap(), format!("/file-{n}"));
+        let from = Content::open(&local).await.unwrap();
+        let remote = format!("/file-{n}");
         files.put(from, &remote, &|_| ()).await.unwrap();
         files.get(&remote, &copy, &|_| ()).await.unwrap();
         assert!(
@@ -182,7 +186,8 @@ async fn whoever_has_the_wrong_certificate_or_ticket_changes_and_sees_nothing() 
     cluster.add_user("legacy", "/", Right::Write).await;
 
     let dir = tempfile::tempdir().unwrap();
-    let (local, bytes) = (dir.path().join("local"), content(1, 300_000));
+    let local = dir.path().join("local");
+    let bytes = content(1, 300_000);
     std::fs::write(&local, &bytes).unwrap();
     let files = Files::new(admin.clone(), TransferOptions::default());
     for path in ["/secret", "/other"] {
@@ -211,7 +216,8 @@ async fn whoever_has_the_wrong_certificate_or_ticket_changes_and_sees_nothing() 
 /// Every port of a MetaServer, with valid certificates that are not for it. `intruders` has the invalid ones.
 async fn metaservers_refuse(cluster: &Cluster) {
     let named = |name| cluster.tls_of(name, Mode::Required);
-    let (node, denied) = (cluster.node(0), Code::PermissionDenied);
+    let node = cluster.node(0);
+    let denied = Code::PermissionDenied;
     for (who, tls, list, beat, identify) in [
         ("a user", named("ann"), Code::Ok, denied, denied),
         ("a DataServer", named("ds-1"), denied, denied, denied),
@@ -265,11 +271,13 @@ async fn dataservers_refuse(admin: &Client, tls: &Tls, addr: &str) {
     let endpoint = minfs_proto::channel::endpoint(addr).unwrap();
     let mut server = DataServerServiceClient::new(tls.connect_lazy(&endpoint, Role::DataServer));
     let block = async |path: &str| admin.locate(path).await.unwrap().blocks.remove(0);
-    let (secret, other) = (block("/secret").await, block("/other").await);
+    let secret = block("/secret").await;
+    let other = block("/other").await;
     let mut altered = secret.ticket.to_vec();
     // It would allow everything.
     altered[0] = 0xff;
-    let (none, wrong) = (Code::Unauthenticated, Code::PermissionDenied);
+    let none = Code::Unauthenticated;
+    let wrong = Code::PermissionDenied;
     for (ticket, read, write) in [
         (secret.ticket.clone(), Code::Ok, wrong),
         (Bytes::new(), none, none),

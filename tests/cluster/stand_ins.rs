@@ -69,7 +69,8 @@ async fn every_command_that_reads_the_past_names_a_stand_in() {
     let cluster = Cluster::formed(Setup::with_nodes(1)).await;
     let _data_servers = DataServers::started(&cluster, 3).await;
     let (top, [first, second, given]) = three_versions(&cluster.any_client().await).await;
-    let (servers, file) = (cluster.servers(), format!("{top}/sub/f0"));
+    let servers = cluster.servers();
+    let file = format!("{top}/sub/f0");
     let local = tempfile::tempdir().unwrap();
     let local = local.path().display();
     let note =

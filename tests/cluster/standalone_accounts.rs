@@ -39,7 +39,8 @@ impl Machine {
         }
         let dir = tempfile::tempdir().unwrap();
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
-        let (built, copy) = (program("minfs"), dir.path().join("minfs"));
+        let built = program("minfs");
+        let copy = dir.path().join("minfs");
         fs::hard_link(&built, &copy)
             .or_else(|_| fs::copy(&built, &copy).map(drop))
             .unwrap();
@@ -133,7 +134,8 @@ async fn every_port_refuses_nobody(server: &str, size: u64) {
         .unwrap()
         .blocks
         .remove(0);
-    let (port, data) = (port_of(server), port_of(&block.locations[0]));
+    let port = port_of(server);
+    let data = port_of(&block.locations[0]);
     for path in all_calls() {
         let (port, message) = match Rpc::at(&path) {
             Some(rpc) => {
@@ -237,7 +239,8 @@ fn other_accounts_need_a_token_until_the_ports_are_opened() {
     let token = done(server, &["user", "token", "anna"]);
     // In the MetaServer, in a pack, and in a file of its own.
     for size in [100, 70_000, 600_000] {
-        let (bytes, path) = (machine.file("local", size), format!("/anna/{size}"));
+        let bytes = machine.file("local", size);
+        let path = format!("/anna/{size}");
         let written = machine.nobody(server, &token, &["put", "local", &path]);
         assert!(written.status.success(), "{written:?}");
         assert!(

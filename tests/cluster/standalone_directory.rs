@@ -67,7 +67,8 @@ fn succeeds(command: &mut Command) -> bool {
 fn a_state_that_is_older_than_the_blocks_starts_and_repeats_no_number() {
     let _turn = turn();
     let dir = tempfile::tempdir().unwrap();
-    let (data, old) = (dir.path().join("data"), dir.path().join("old"));
+    let data = dir.path().join("data");
+    let old = dir.path().join("old");
     let server = Standalone::start(&data, &[]);
     put_files(&server);
     stop(server);
@@ -106,7 +107,8 @@ fn a_state_that_is_older_than_the_blocks_starts_and_repeats_no_number() {
 fn a_missing_part_is_named_and_is_not_made_again() {
     let _turn = turn();
     let dir = tempfile::tempdir().unwrap();
-    let (data, away) = (dir.path().join("data"), dir.path().join("away"));
+    let data = dir.path().join("data");
+    let away = dir.path().join("away");
     let server = Standalone::start(&data, &[]);
     put_files(&server);
     stop(server);
@@ -316,9 +318,11 @@ async fn a_full_disk_serves_reads_and_deletes_and_names_the_snapshots_that_hold_
 async fn keys_go_on_working_in_a_secured_cluster() {
     let _turn = turn();
     let dir = tempfile::tempdir().unwrap();
-    let (data, ca) = (dir.path().join("data"), dir.path().join("ca"));
+    let data = dir.path().join("data");
+    let ca = dir.path().join("ca");
     let server = Standalone::start(&data, &[]);
-    let (address, token) = (server.server.clone(), token_of_new_user(&server.server));
+    let address = server.server.clone();
+    let token = token_of_new_user(&server.server);
     stop(server);
     let name = address.replace("localhost:", "meta-");
     for command in [&["init"][..], &["issue", "metaserver", &name]] {

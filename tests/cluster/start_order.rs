@@ -178,7 +178,8 @@ async fn a_node_of_another_cluster_is_not_accepted() {
     assert_eq!(list(&cluster, 0, "/").await, ["/theirs", "/theirs-too"]);
     assert_eq!(list(&cluster, 1, "/").await, ["/theirs", "/theirs-too"]);
     assert_eq!(list(&cluster, 2, "/").await, ["/mine", "/mine-too"]);
-    let (ours, foreign) = (cluster.answers(0).await, cluster.answers(2).await);
+    let ours = cluster.answers(0).await;
+    let foreign = cluster.answers(2).await;
     assert_eq!(foreign.cluster_id, other);
     assert_ne!(ours.cluster_id, other);
     assert_eq!(ours.members.len(), 2, "{ours:?}");

@@ -216,9 +216,10 @@ async fn damaged_files_are_detected_and_never_used() {
 
     // The state is damaged: once on a killed node, once on a node that stopped cleanly.
     for clean in [false, true] {
-        match clean {
-            true => drop(cluster.terminate(damaged).await),
-            false => cluster.kill(damaged),
+        if clean {
+            drop(cluster.terminate(damaged).await);
+        } else {
+            cluster.kill(damaged);
         }
         let file = state_file(cluster.data_dir(damaged));
         damage(&file, b"a-name-0017");

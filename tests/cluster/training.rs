@@ -42,10 +42,8 @@ async fn for_each_file(work: impl AsyncFn(usize)) {
 }
 
 async fn through_the_library(client: &Client) {
-    let (files, local) = (
-        Files::new(client.clone(), TransferOptions::default()),
-        tempfile::tempdir().unwrap(),
-    );
+    let files = Files::new(client.clone(), TransferOptions::default());
+    let local = tempfile::tempdir().unwrap();
     client.create("/library", Kind::Directory).await.unwrap();
     let path = |n| format!("/library/{n}");
     for_each_file(async |n| {
@@ -75,7 +73,8 @@ async fn as_an_old_client(cluster: &Cluster) {
         .await
         .unwrap();
     let nodes: Vec<_> = cluster.all().into_iter().map(|n| cluster.raw(n)).collect();
-    let (node, path) = (|n: usize| nodes[n % nodes.len()].clone(), |n| format!("/old/{n}"));
+    let node = |n: usize| nodes[n % nodes.len()].clone();
+    let path = |n| format!("/old/{n}");
     for_each_file(async |n| {
         let size = 5 << 20;
         let create = requests::create(&path(n), FileType::File);

@@ -45,11 +45,14 @@ struct Transfers {
 
 impl Transfers {
     fn start(servers: String, programs: [PathBuf; 2]) -> Transfers {
-        let (stop, count) = (Arc::<AtomicBool>::default(), Arc::<AtomicU64>::default());
-        let (stopped, counted) = (stop.clone(), count.clone());
+        let stop = Arc::<AtomicBool>::default();
+        let count = Arc::<AtomicU64>::default();
+        let stopped = stop.clone();
+        let counted = count.clone();
         let thread = std::thread::spawn(move || {
             let dir = tempfile::tempdir().unwrap();
-            let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+            let from = dir.path().join("from");
+            let to = dir.path().join("to");
             let mut n = 0;
             while !stopped.load(Ordering::Relaxed) {
                 n += 1;
@@ -192,9 +195,10 @@ async fn each_server_changes_its_release_and_no_request_fails() {
         (1, &new, false),
     ];
     for (n, release, crashes) in steps {
-        match crashes {
-            true => cluster.kill(n),
-            false => assert!(cluster.terminate(n).await.success()),
+        if crashes {
+            cluster.kill(n);
+        } else {
+            assert!(cluster.terminate(n).await.success());
         }
         cluster.binary(n, &release.program("metaserver"));
         cluster.start(n);
@@ -227,9 +231,10 @@ async fn each_server_changes_its_release_and_no_request_fails() {
     data.healthy(&cluster.any_client().await, 3 * EVENTUALLY).await;
     let raised = async || (format(&cluster) == Some(FORMAT)).then_some(());
     until("the state has the format of this release", EVENTUALLY, raised).await;
-    match former_format == FORMAT {
-        true => println!("both releases have the same format"),
-        false => the_former_release_is_refused(&mut cluster, &former).await,
+    if former_format == FORMAT {
+        println!("both releases have the same format");
+    } else {
+        the_former_release_is_refused(&mut cluster, &former).await;
     }
 }
 

@@ -111,7 +111,8 @@ async fn a_wiped_voter_does_not_elect_a_stale_leader() {
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    let (mut at_b, mut at_c) = (cluster.raw(b), cluster.raw(c));
+    let mut at_b = cluster.raw(b);
+    let mut at_c = cluster.raw(c);
     let create = requests::create("/lost", FileType::File);
     let stat = requests::stat("/acknowledged-00");
     let (written, read) = tokio::join!(at_b.create_node(create), at_c.get_node_info(stat));

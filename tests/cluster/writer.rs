@@ -75,7 +75,8 @@ fn number(random: &mut StdRng, size: usize) -> usize {
 }
 
 async fn random_writes_match_a_model(files: &Files, seed: u64) {
-    let (mut random, mut model) = (StdRng::seed_from_u64(seed), Vec::new());
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut model = Vec::new();
     let path = format!("/model-{seed}");
     for round in 0..25 {
         // With a hint, right or wrong, bytes are sent early. Later writes then land behind them.
@@ -84,14 +85,16 @@ async fn random_writes_match_a_model(files: &Files, seed: u64) {
             ..WriteOptions::default()
         };
         let is_new = round % 3 == 0;
-        let mut writer = match is_new {
-            true => files.create(&path, options).await.unwrap(),
-            false => files.edit(&path, options).await.unwrap(),
+        let mut writer = if is_new {
+            files.create(&path, options).await.unwrap()
+        } else {
+            files.edit(&path, options).await.unwrap()
         };
         model.truncate(if is_new { 0 } else { model.len() });
         let mut end = 0;
         for _ in 0..random.random_range(0..6) {
-            let (at, length) = (number(&mut random, model.len()), number(&mut random, 1));
+            let at = number(&mut random, model.len());
+            let length = number(&mut random, 1);
             if random.random_bool(0.25) {
                 writer.set_len(at as u64).await.unwrap();
                 model.resize(at, 0);
@@ -148,7 +151,8 @@ async fn shutdown_commits_a_stream(files: &Files) {
 }
 
 async fn a_dropped_or_failed_writer_leaves_nothing(files: &Files) {
-    let (client, size) = (files.client(), 5 * BLOCK);
+    let client = files.client();
+    let size = 5 * BLOCK;
     client.create("/q", FileType::Directory).await.unwrap();
     let quota = Quota {
         bytes: Some(size as u64),

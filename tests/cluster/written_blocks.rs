@@ -59,11 +59,15 @@ impl<'a> OldWrite<'a> {
 async fn an_overwrite_in_place_is_refused_and_all_other_writes_work() {
     let _turn = shared_turn();
     let cluster = Cluster::formed(Setup::default()).await;
-    let (servers, _data) = (cluster.servers(), DataServers::started(&cluster, 2).await);
+    let servers = cluster.servers();
+    let _data = DataServers::started(&cluster, 2).await;
     // Inline content, a pack and a block file; the leader and the followers.
     for (node, size) in [1000, 100_000, 400_000].into_iter().enumerate() {
-        let (path, copy) = (format!("/{size}"), format!("/copy-{size}"));
-        let (old, new, local) = (content(1, size), content(2, size), cluster.dir().join("local"));
+        let path = format!("/{size}");
+        let copy = format!("/copy-{size}");
+        let old = content(1, size);
+        let new = content(2, size);
+        let local = cluster.dir().join("local");
         std::fs::write(&local, &old).unwrap();
         put(&servers, &local, &path);
         done(

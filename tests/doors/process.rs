@@ -206,7 +206,8 @@ fn put_and_get_work_and_stdout_contains_only_the_result() {
 #[test]
 fn an_interrupted_get_leaves_no_file() {
     let cluster = testing::Cluster::default();
-    let (server, data) = (cluster.serve(), DataServer::start_for(&cluster, 3));
+    let server = cluster.serve();
+    let data = DataServer::start_for(&cluster, 3);
     let directory = tempfile::tempdir().unwrap();
     // It is there already, so the temporary file has a name. A smaller one is read before that is made.
     let local = directory.path().join("f");

@@ -43,7 +43,8 @@ struct Servers {
 
 impl Servers {
     fn start(configure: &dyn Fn(&mut Config)) -> Servers {
-        let (dir, ports) = (data_directory(), [Port::free(), Port::free()]);
+        let dir = data_directory();
+        let ports = [Port::free(), Port::free()];
         let [grpc_addr, raft_addr] = ports.each_ref().map(|port| format!("127.0.0.1:{}", port.number));
         let id = "meta".to_owned();
         let overrides = Overrides {
@@ -65,7 +66,8 @@ impl Servers {
         config.history.min_free = 0.0;
         configure(&mut config);
         let settings = config.for_node(overrides).unwrap();
-        let ((started, starting), (stop, stopped)) = (mpsc::channel(), oneshot::channel());
+        let (started, starting) = mpsc::channel();
+        let (stop, stopped) = oneshot::channel();
         let thread =
             thread::spawn(move || actix_rt::System::new().block_on(serve(settings, started, stopped)));
         let (client, runtime, stores) = starting.recv().expect("the servers start");
@@ -92,7 +94,8 @@ async fn serve(
     started: mpsc::Sender<(Client, Handle, Vec<BlockStore>)>,
     stopped: oneshot::Receiver<()>,
 ) {
-    let (addr, dir) = (settings.peer.grpc_addr.clone(), settings.data_dir.clone());
+    let addr = settings.peer.grpc_addr.clone();
+    let dir = settings.data_dir.clone();
     let _node = minfs::node::Node::start(settings, true).await.unwrap();
     let mut data = Vec::new();
     for name in ["a", "b", "c"] {
@@ -183,7 +186,8 @@ impl Cluster {
         + 'static,
         path: &str,
     ) -> T {
-        let (client, path) = (self.servers().client.clone(), path.to_owned());
+        let client = self.servers().client.clone();
+        let path = path.to_owned();
         let (answer, answered) = mpsc::channel();
         let asked = async move { drop(answer.send(requests(&client, &path).await)) };
         self.servers().runtime.spawn(asked);

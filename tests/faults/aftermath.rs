@@ -185,7 +185,8 @@ pub fn differences(trees: &[Tree]) -> Vec<String> {
         let paths = trees[0].keys().chain(tree.keys());
         let differing = paths.filter(|path| trees[0].get(*path) != tree.get(*path));
         let line = |path: &String| {
-            let (first, other) = (trees[0].get(path), tree.get(path));
+            let first = trees[0].get(path);
+            let other = tree.get(path);
             format!("{path}: node 0 has {first:?}, node {n} has {other:?}")
         };
         differences.extend(differing.take(10).map(line));
@@ -254,13 +255,15 @@ fn lost_changes_differences_and_repeated_numbers_are_found() {
     let base: Arc<str> = Arc::from("/ledger/n0");
     let history = History::new();
     let create = |name: &str, outcome| {
-        let (path, directory) = (name.to_owned(), false);
+        let path = name.to_owned();
+        let directory = false;
         let unit = Arc::from(format!("/ledger/n0/{name}"));
         let pending = history.invoke(0, 0, &base, &unit, Op::Create { path, directory });
         history.complete(pending, outcome, String::new());
     };
     let delete = |name: &str, outcome| {
-        let (path, recursive) = (name.to_owned(), false);
+        let path = name.to_owned();
+        let recursive = false;
         let unit = Arc::from(format!("/ledger/n0/{name}"));
         let pending = history.invoke(0, 0, &base, &unit, Op::Delete { path, recursive });
         history.complete(pending, outcome, String::new());

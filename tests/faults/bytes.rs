@@ -121,11 +121,13 @@ impl Bytes {
         bytes.resize(longest, 0);
         let written = [0.3, 0.7, 0.95][random.random_range(0..3)];
         for (sector, changes) in touched {
-            let version = match random.random_bool(written) {
-                true => changes.len(),
-                false => random.random_range(0..=changes.len()),
+            let version = if random.random_bool(written) {
+                changes.len()
+            } else {
+                random.random_range(0..=changes.len())
             };
-            let (from, to) = (sector * SECTOR, longest.min((sector + 1) * SECTOR));
+            let from = sector * SECTOR;
+            let to = longest.min((sector + 1) * SECTOR);
             for n in &changes[..version] {
                 self.pending[*n].apply_within(&mut bytes, from, to);
             }
@@ -152,7 +154,8 @@ impl Change {
     fn apply_within(&self, to: &mut [u8], from: usize, until: usize) {
         match self {
             Change::Write { at, bytes } => {
-                let (begin, end) = (from.max(*at), until.min(at + bytes.len()));
+                let begin = from.max(*at);
+                let end = until.min(at + bytes.len());
                 if begin < end {
                     to[begin..end].copy_from_slice(&bytes[begin - at..end - at]);
                 }

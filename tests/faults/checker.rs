@@ -292,7 +292,8 @@ impl Search {
 
     /// Whether the order of two operations may matter: a path of one is equal to a path of the other, or above or below it.
     fn concerns(&self, one: usize, other: usize) -> bool {
-        let (one, other) = (&self.records[one].op, &self.records[other].op);
+        let one = &self.records[one].op;
+        let other = &self.records[other].op;
         one.paths()
             .any(|path| other.paths().any(|other| related(path, other)))
     }
@@ -366,9 +367,10 @@ fn is_part(part: &Set, of: &Set) -> bool {
 
 /// Whether two paths are equal, or one is above the other.
 fn related(one: &str, other: &str) -> bool {
-    let (above, below) = match one.len() < other.len() {
-        true => (one, other),
-        false => (other, one),
+    let (above, below) = if one.len() < other.len() {
+        (one, other)
+    } else {
+        (other, one)
     };
     let rest = below.strip_prefix(above);
     rest.is_some_and(|rest| above.is_empty() || rest.is_empty() || rest.starts_with('/'))

@@ -110,7 +110,8 @@ impl Ground {
         let slices = length.as_secs() / SLICE.as_secs() + 8;
         let bases = (0..2 * slices).map(|n| format!("/units/{n:04}"));
         let ledgers = cluster.all().into_iter().map(|n| format!("/ledger/n{n}"));
-        let (bases, ledgers): (Vec<_>, Vec<_>) = (bases.collect(), ledgers.collect());
+        let bases: Vec<_> = bases.collect();
+        let ledgers: Vec<_> = ledgers.collect();
         let above = ["/units".to_owned(), "/ledger".to_owned()];
         for path in &above {
             client.create(path, FileType::Directory).await.unwrap();
@@ -257,7 +258,8 @@ impl Client {
     async fn race(&mut self) {
         let ago = self.random.random_range(0..RACE);
         let name = format!("race{:06}", self.history.now().as_secs().saturating_sub(ago));
-        let (path, directory) = (name.clone(), false);
+        let path = name.clone();
+        let directory = false;
         let node = self.random.random_range(0..self.nodes.len());
         let base = self.ground.ledgers[0].clone();
         let outcome = self
@@ -316,7 +318,8 @@ impl Client {
                 break;
             }
             let name = format!("f{number:06}");
-            let (path, directory) = (name.clone(), false);
+            let path = name.clone();
+            let directory = false;
             let outcome = self
                 .entry(node, &base, Op::Create { path, directory }, &name)
                 .await;
@@ -332,7 +335,9 @@ impl Client {
                         stop: self.stop.clone(),
                         ..self
                     };
-                    let (path, base, name) = (name.clone(), base.clone(), name.clone());
+                    let path = name.clone();
+                    let base = base.clone();
+                    let name = name.clone();
                     // This runs in a separate task: a node that does not answer must not stop this client.
                     looks.spawn(async move { looker.entry(other, &base, Op::Stat { path }, &name).await });
                 }
@@ -340,7 +345,8 @@ impl Client {
             }
             if !mine.is_empty() && self.random.random_bool(0.4) {
                 let name = mine.swap_remove(self.random.random_range(0..mine.len()));
-                let (path, recursive) = (name.clone(), false);
+                let path = name.clone();
+                let recursive = false;
                 let outcome = self
                     .entry(node, &base, Op::Delete { path, recursive }, &name)
                     .await;
@@ -412,13 +418,15 @@ async fn send(node: &mut Node, base: &str, op: &Op) -> Result<Answer, Status> {
             } else {
                 FileType::File
             };
-            let (path, r#type) = (full(path), kind.into());
+            let path = full(path);
+            let r#type = kind.into();
             node.create_node(timed(CreateNodeRequest { path, r#type }))
                 .await?;
             Answer::Done
         }
         Op::Delete { path, recursive } => {
-            let (path, recursive) = (full(path), *recursive);
+            let path = full(path);
+            let recursive = *recursive;
             node.delete_node(timed(DeleteNodeRequest { path, recursive }))
                 .await?;
             Answer::Done
@@ -439,12 +447,14 @@ async fn send(node: &mut Node, base: &str, op: &Op) -> Result<Answer, Status> {
             Answer::Entries(entries.iter().map(named).collect())
         }
         Op::Blocks { path } => {
-            let (path, size) = (full(path), 0);
+            let path = full(path);
+            let size = 0;
             let request = timed(requests::locations(&path, size));
             blocks(node.get_block_locations(request).await?.into_inner())
         }
         Op::Allocate { path, size } => {
-            let (path, size) = (full(path), *size as i64);
+            let path = full(path);
+            let size = *size as i64;
             let request = timed(requests::locations(&path, size));
             blocks(node.get_block_locations(request).await?.into_inner())
         }

@@ -152,7 +152,9 @@ impl Ledger {
 
     /// Returns how often the scheme was set, and how often files were coded then.
     async fn change_schemes(&self, seed: u64) -> (u32, u32) {
-        let (mut random, mut changes, mut coded) = (StdRng::seed_from_u64(seed), 0, 0);
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut changes = 0;
+        let mut coded = 0;
         // Most of the time one DataServer is away, and only 2+1 can code files then. So it stays until a file is coded.
         let mut scheme = "2+1";
         while !self.stop.load(Ordering::Relaxed) {
@@ -176,7 +178,8 @@ impl Ledger {
     }
 
     async fn write_and_read(&self, seed: u64) {
-        let (mut random, mut own) = (StdRng::seed_from_u64(seed), Vec::new());
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut own = Vec::new();
         let mut pace = tokio::time::interval(Duration::from_millis(150));
         pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         while !self.stop.load(Ordering::Relaxed) {
@@ -253,7 +256,8 @@ impl Site {
 
     /// Every other DataServer has a configured id.
     fn start_server(&mut self, n: usize) {
-        let (addr, id) = (self.advertised(n), format!("ds-{n}"));
+        let addr = self.advertised(n);
+        let id = format!("ds-{n}");
         let arguments = ["--heartbeat-interval", "1s", "--advertise", &addr, "--id", &id];
         self.data.start_with(n, &arguments[..4 + n % 2 * 2]);
     }
@@ -302,7 +306,9 @@ impl Site {
 
     /// Causes each fault once, and further ones until `length` is over. Then stops the writers. Returns the number of faults.
     async fn rage(&mut self, length: Duration) -> usize {
-        let (begun, mut faults, mut strikes) = (Instant::now(), FAULTS, 0);
+        let begun = Instant::now();
+        let mut faults = FAULTS;
+        let mut strikes = 0;
         while strikes < FAULTS.len() || begun.elapsed() < length {
             let fault = faults[strikes % faults.len()];
             strikes += 1;
@@ -389,10 +395,8 @@ impl Site {
 
     /// The calls of a DataServer to its disk fail.
     async fn errors(&mut self, n: usize, failure: Failure, thorough: bool) {
-        let (addr, data) = (
-            self.data.addr(n),
-            content(0, *SIZES.choose(&mut self.random).unwrap()),
-        );
+        let addr = self.data.addr(n);
+        let data = content(0, *SIZES.choose(&mut self.random).unwrap());
         let store = async |block| write(&peer(&addr), declared(block, &[], &data), &data).await;
         let before = UNUSED_BLOCKS + 2 * self.ledger.next.fetch_add(1, Ordering::Relaxed);
         assert!(store(before).await.unwrap().success);

@@ -185,9 +185,10 @@ impl Disk {
     }
 
     fn new_file(&self, directory: Id) -> Node {
-        match self.directory(directory).database {
-            true => Node::Database { dirty: true },
-            false => Node::File(Bytes::default()),
+        if self.directory(directory).database {
+            Node::Database { dirty: true }
+        } else {
+            Node::File(Bytes::default())
         }
     }
 
@@ -243,7 +244,8 @@ impl Disk {
             let mut known = self.names_now(id);
             let mut unknown = Vec::new();
             for entry in fs::read_dir(&dir).unwrap().map(Result::unwrap) {
-                let (name, here) = (PathBuf::from(entry.file_name()), entry.path());
+                let name = PathBuf::from(entry.file_name());
+                let here = entry.path();
                 let meta = entry.metadata().unwrap();
                 let it = self.inodes.get(&meta.ino()).copied();
                 let expected = known.remove(&name);
@@ -252,9 +254,10 @@ impl Disk {
                     // The file may have been renamed, or the inode number was used again.
                     let is_same = |it: &Id| matches!(self.nodes[it], Node::Directory(_)) == meta.is_dir();
                     let it = it.filter(is_same).unwrap_or_else(|| {
-                        let node = match meta.is_dir() {
-                            true => new_directory(&name),
-                            false => self.new_file(id),
+                        let node = if meta.is_dir() {
+                            new_directory(&name)
+                        } else {
+                            self.new_file(id)
                         };
                         self.add(meta.ino(), node)
                     });
@@ -264,7 +267,8 @@ impl Disk {
                 match self.nodes.get_mut(&it) {
                     Some(Node::Directory(_)) => left.push((it, here)),
                     Some(Node::File(bytes)) => {
-                        let (is, was) = (fs::read(&here).unwrap(), bytes.now());
+                        let is = fs::read(&here).unwrap();
+                        let was = bytes.now();
                         if is != was {
                             found.push(format!(
                                 "{}: {} bytes, not {}",

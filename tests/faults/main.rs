@@ -136,7 +136,8 @@ impl Run {
             bug,
             bugged,
         } = self;
-        let (length, seed) = (*length, *seed);
+        let length = *length;
+        let seed = *seed;
         let tests_lease = only == "lease";
         let reads = if tests_lease || seed % 4 >= 2 {
             "lease"
@@ -191,11 +192,13 @@ impl Run {
             findings: Vec::new(),
         };
         nemesis.rage(&mut schedule, length).await;
-        let (strikes, mut findings) = (nemesis.strikes, nemesis.findings);
+        let strikes = nemesis.strikes;
+        let mut findings = nemesis.findings;
         clients.stop().await;
         let end = history.now();
         for strike in &strikes {
-            let (struck, healed) = (strike.struck.as_secs_f64(), strike.healed.as_secs_f64());
+            let struck = strike.struck.as_secs_f64();
+            let healed = strike.healed.as_secs_f64();
             let node = strike.node.map_or("all".to_owned(), |n| format!("node {n}"));
             let stopped = if strike.stopped {
                 ", which stopped by itself"

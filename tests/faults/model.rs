@@ -168,9 +168,10 @@ fn perform(state: &mut State, op: &Op, told: Told<'_>) -> Result<bool, Refused> 
             if parent.contains_key(name) {
                 return Err(Refused::AlreadyExists);
             }
-            let node = match directory {
-                true => Node::Directory(Tree::new()),
-                false => Node::File(File::default()),
+            let node = if directory {
+                Node::Directory(Tree::new())
+            } else {
+                Node::File(File::default())
             };
             parent.insert(name.to_owned(), node);
             Ok(done)

@@ -520,7 +520,8 @@ impl Nemesis<'_> {
                 if let Some(how) = ended {
                     self.preload.process_ended(n);
                     if self.left > 0 || how.code() != Some(DISK_FULL) {
-                        let (left, log) = (self.left, self.last_words(n));
+                        let left = self.left;
+                        let log = self.last_words(n);
                         self.findings.push(format!(
                             "node {n}, with {left} MiB left, ended by itself: {how}\n{log}"
                         ));

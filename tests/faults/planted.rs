@@ -46,22 +46,26 @@ fn accepted(records: &[Record]) -> bool {
 }
 
 fn create(path: &str) -> Op {
-    let (path, directory) = (path.to_owned(), false);
+    let path = path.to_owned();
+    let directory = false;
     Op::Create { path, directory }
 }
 
 fn mkdir(path: &str) -> Op {
-    let (path, directory) = (path.to_owned(), true);
+    let path = path.to_owned();
+    let directory = true;
     Op::Create { path, directory }
 }
 
 fn delete(path: &str) -> Op {
-    let (path, recursive) = (path.to_owned(), false);
+    let path = path.to_owned();
+    let recursive = false;
     Op::Delete { path, recursive }
 }
 
 fn rm_r(path: &str) -> Op {
-    let (path, recursive) = (path.to_owned(), true);
+    let path = path.to_owned();
+    let recursive = true;
     Op::Delete { path, recursive }
 }
 

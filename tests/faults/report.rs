@@ -56,7 +56,8 @@ pub fn table(records: &[Record], strikes: &[Strike], end: Duration) -> String {
             unknown,
             ..
         } = line;
-        let (median, longest) = (seconds(median), seconds(longest));
+        let median = seconds(median);
+        let longest = seconds(longest);
         let _ = writeln!(
             table,
             "| {fault:32} | {times:>5} | {acknowledged:>8} | {unknown:>7} | {median:>12} | {longest:>13} |"
@@ -84,7 +85,11 @@ fn seconds(time: Duration) -> String {
 
 /// The number of operations for each outcome.
 pub fn totals(records: &[Record]) -> String {
-    let (mut acknowledged, mut answered, mut refused, mut not_done, mut unknown) = (0, 0, 0, 0, 0);
+    let mut acknowledged = 0;
+    let mut answered = 0;
+    let mut refused = 0;
+    let mut not_done = 0;
+    let mut unknown = 0;
     for record in records {
         match record.outcome {
             Outcome::Ok(_) if record.op.mutates() => acknowledged += 1,

@@ -60,15 +60,14 @@ struct World {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn repeated_restores_give_out_no_number_twice() {
     let _turn = turn();
-    let (seed, only) = (
-        setting("MINFS_FAULT_SEED", 1),
-        setting("MINFS_FAULT_ONLY", String::new()),
-    );
+    let seed = setting("MINFS_FAULT_SEED", 1);
+    let only = setting("MINFS_FAULT_ONLY", String::new());
     let length = match Duration::from_secs(setting("MINFS_FAULT_SECONDS", 0)) {
         length if !only.is_empty() => length,
         length => length / 10,
     };
-    let (begun, mut world) = (Instant::now(), World::new(seed).await);
+    let begun = Instant::now();
+    let mut world = World::new(seed).await;
     world.write_and_back_up().await;
     let mut first_rounds = FIRST_ROUNDS.into_iter();
     while let Some((backup, clock)) = first_rounds
@@ -187,14 +186,13 @@ impl World {
         let client = self.cluster.any_client().await;
         let files = Files::new(client.clone(), TransferOptions::default());
         for _ in 0..3 {
-            let (n, size) = (self.written.len(), self.random.random_range(70_000..200_000));
+            let n = self.written.len();
+            let size = self.random.random_range(70_000..200_000);
             let path = format!("/{n}");
             put_bytes(&files, &path, &content(n as u64, size)).await;
             let located = client.locate(path.as_str()).await.unwrap();
-            let (inode, blocks) = (
-                located.node.unwrap().inode,
-                located.blocks.iter().map(|block| block.id),
-            );
+            let inode = located.node.unwrap().inode;
+            let blocks = located.blocks.iter().map(|block| block.id);
             let blocks: Vec<_> = blocks.collect();
             assert!(
                 self.inodes.insert(inode),

@@ -13,7 +13,8 @@ async fn failover(flushes_ms: [u64; 3], busy: Duration) -> Duration {
     let mut cluster = Cluster::new(Setup::with_snapshots("1s", 4));
     let preload = Preload::install(&mut cluster);
     let leader = cluster.form().await;
-    let (client, term) = (cluster.any_client().await, cluster.answers(leader).await.term);
+    let client = cluster.any_client().await;
+    let term = cluster.answers(leader).await.term;
     for (after, ms) in flushes_ms.into_iter().enumerate() {
         preload.slow_flushes((leader + after) % 3, Duration::from_millis(ms));
     }

@@ -159,7 +159,9 @@ impl Burdens {
         for (n, addr) in nodes.iter().enumerate() {
             for burden in ALL {
                 for _ in 0..burden.number() {
-                    let (lifted, shed, addr) = (lifted.clone(), shed.clone(), addr.clone());
+                    let lifted = lifted.clone();
+                    let shed = shed.clone();
+                    let addr = addr.clone();
                     tasks.spawn(async move {
                         while !lifted.load(Ordering::Relaxed) {
                             burden.bear(&addr, directory).await;

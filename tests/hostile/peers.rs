@@ -98,9 +98,10 @@ fn stranger(target: &Target, rng: &mut StdRng) -> Call {
 
 /// A call with the right metadata and damaged bytes.
 fn damaged(target: &Target, rng: &mut StdRng) -> Call {
-    let path = match rng.random() {
-        true => one_of(rng, &RAFT),
-        false => one_of(rng, &PEER),
+    let path = if rng.random() {
+        one_of(rng, &RAFT)
+    } else {
+        one_of(rng, &PEER)
     };
     let (_, mut message) = good(rng);
     let call = match rng.random_range(0..4) {
@@ -215,9 +216,10 @@ fn good(rng: &mut StdRng) -> (&'static str, Vec<u8>) {
                 vote: Some(vote(rng)),
                 meta: Some(meta),
             };
-            let content = match rng.random_ratio(3, 4) {
-                true => Content::Header(header),
-                false => Content::Data(noise(rng, 1000).into()),
+            let content = if rng.random_ratio(3, 4) {
+                Content::Header(header)
+            } else {
+                Content::Data(noise(rng, 1000).into())
             };
             let chunk = SnapshotChunk {
                 content: Some(content),

@@ -25,7 +25,8 @@ impl Local {
         let dir = tempfile::tempdir().unwrap();
         let mut files = Vec::new();
         for (n, size) in sizes.into_iter().enumerate() {
-            let (name, bytes) = (format!("file-{n}-{size}"), content(n as u64 + 1, size));
+            let name = format!("file-{n}-{size}");
+            let bytes = content(n as u64 + 1, size);
             std::fs::write(dir.path().join(&name), &bytes).unwrap();
             files.push((name, bytes));
         }
@@ -77,7 +78,8 @@ async fn fifty_concurrent_puts_spread_their_blocks_evenly_and_overwriting_leaves
         .files
         .iter()
         .map(|(name, _)| {
-            let (from, to) = (local.path(name), format!("/{name}"));
+            let from = local.path(name);
+            let to = format!("/{name}");
             let child = minfs(&servers, &["put", from.to_str().unwrap(), &to]).spawn();
             (name, child.unwrap())
         })
@@ -91,7 +93,8 @@ async fn fifty_concurrent_puts_spread_their_blocks_evenly_and_overwriting_leaves
         .files
         .iter()
         .map(|(name, _)| {
-            let (from, to) = (format!("/{name}"), out.path().join(name));
+            let from = format!("/{name}");
+            let to = out.path().join(name);
             let child = minfs(&servers, &["get", &from, to.to_str().unwrap()]).spawn();
             (name, child.unwrap())
         })
@@ -126,7 +129,8 @@ async fn fifty_concurrent_puts_spread_their_blocks_evenly_and_overwriting_leaves
     )
     .await;
     let held: Vec<usize> = (0..data.len()).map(|n| data.blocks(n).len()).collect();
-    let (least, most) = (held.iter().min().unwrap(), held.iter().max().unwrap());
+    let least = held.iter().min().unwrap();
+    let most = held.iter().max().unwrap();
     assert!(
         most - least <= blocks / 5,
         "{blocks} blocks are not spread evenly: {held:?}"

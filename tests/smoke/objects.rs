@@ -28,7 +28,8 @@ async fn objects_are_files_and_outlive_the_leader() {
     let gateway = Gateway::start(&servers, &[]);
     let s3 = client(&gateway.endpoint, "photos");
 
-    let (note, film) = (Path::from("2027/note.txt"), Path::from("film"));
+    let note = Path::from("2027/note.txt");
+    let film = Path::from("film");
     let bytes = content(1, PART + 1000);
     s3.put(&note, "a note".into()).await.unwrap();
     let mut upload = s3.put_multipart(&film).await.unwrap();

@@ -158,7 +158,8 @@ async fn a_read_request_with_an_outdated_size_changes_nothing() {
         let answer = meta.clone().get_node_info(request).await.unwrap();
         answer.into_inner().stat_info.unwrap()
     };
-    let (old, new) = (3 * BLOCK, 2 * BLOCK);
+    let old = 3 * BLOCK;
+    let new = 2 * BLOCK;
     // To overwrite a file, a client deletes it and writes a new one. The reader also sends its request between these
     // steps.
     for size in [old, new] {
@@ -180,7 +181,8 @@ async fn a_read_request_with_an_outdated_size_changes_nothing() {
         }
     }
 
-    let (before, content) = (stat().await, blocks(0).await);
+    let before = stat().await;
+    let content = blocks(0).await;
     assert_eq!((before.size, content.1.len()), (new, 2));
     let (inode, others) = blocks(old).await;
     assert!(inode == content.0 && others.iter().all(|block| !content.1.contains(block)));

@@ -9,7 +9,8 @@ use crate::support::standalone::Standalone;
 fn a_change_from_before_a_crash_can_be_undone() {
     let _turn = shared_turn();
     let dir = tempfile::tempdir().unwrap();
-    let (data, local) = (dir.path().join("data"), dir.path().join("local"));
+    let data = dir.path().join("data");
+    let local = dir.path().join("local");
     let first = Standalone::start(&data, &[]);
     for seed in [1, 2] {
         std::fs::write(&local, content(seed, 400_000)).unwrap();

@@ -102,7 +102,8 @@ impl DataServers {
     /// Starts DataServer `n` with its certificate, the TLS mode `tls` and the additional arguments `more`.
     pub fn start_secured(&mut self, n: usize, cluster: &Cluster, tls: Mode, more: &[&str]) {
         let dir = cluster.security_dir(&self.servers[n].id);
-        let (dir, tls) = (dir.to_str().unwrap(), tls.to_string());
+        let dir = dir.to_str().unwrap();
+        let tls = tls.to_string();
         let arguments = ["--heartbeat-interval", "1s", "--security-dir", dir, "--tls", &tls];
         self.start_with(n, &[&arguments[..], more].concat());
     }

@@ -276,9 +276,10 @@ impl Cluster {
             security,
             ..
         } = &self.setup;
-        let scheduler = match rebalances {
-            true => (*scheduler).to_owned(),
-            false => scheduler.replacen('{', "{ balance_rate: 0, ", 1),
+        let scheduler = if rebalances {
+            (*scheduler).to_owned()
+        } else {
+            scheduler.replacen('{', "{ balance_rate: 0, ", 1)
         };
         let record = if security == "{}" {
             ""
@@ -565,9 +566,10 @@ impl Cluster {
         assert!(self.nodes[n].process.is_none(), "{} runs", self.nodes[n].name);
         for entry in fs::read_dir(&self.nodes[n].data).unwrap() {
             let path = entry.unwrap().path();
-            match path.is_dir() {
-                true => fs::remove_dir_all(path).unwrap(),
-                false => fs::remove_file(path).unwrap(),
+            if path.is_dir() {
+                fs::remove_dir_all(path).unwrap();
+            } else {
+                fs::remove_file(path).unwrap();
             }
         }
     }

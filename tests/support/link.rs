@@ -36,10 +36,8 @@ impl Link {
     /// Starts a link to the server at `addr`. It flips nothing yet.
     pub async fn to(addr: String) -> Link {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (own, state) = (
-            listener.local_addr().unwrap().to_string(),
-            Arc::<State>::default(),
-        );
+        let own = listener.local_addr().unwrap().to_string();
+        let state = Arc::<State>::default();
         let shared = state.clone();
         let accepting = tokio::spawn(async move {
             while let Ok((near, _)) = listener.accept().await {

@@ -81,7 +81,8 @@ impl Load {
             })
             .map(|(node, other, client)| {
                 let prefix = format!("{directory}/n{node}-c{client}");
-                let (writer, reader) = ((node, cluster.raw(node)), (other, cluster.raw(other)));
+                let writer = (node, cluster.raw(node));
+                let reader = (other, cluster.raw(other));
                 tokio::spawn(create_files(writer, reader, prefix, shared.clone()))
             })
             .collect();

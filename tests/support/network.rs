@@ -137,7 +137,9 @@ impl Network {
         ip(&format!("link add {bridge} type bridge"))?;
         ip(&format!("link set {bridge} up"))?;
         for (n, place) in self.places.iter().enumerate() {
-            let (ns, peer, test) = (&place.namespace, self.peer_cable(n), self.test_cable(n));
+            let ns = &place.namespace;
+            let peer = self.peer_cable(n);
+            let test = self.test_cable(n);
             ip(&format!("link add {peer} type veth peer name peers netns {ns}"))?;
             ip(&format!("link set {peer} master {bridge}"))?;
             ip(&format!("link set {peer} up"))?;
@@ -216,11 +218,11 @@ fn run(program: &str, arguments: &str) -> Result<String, String> {
         .args(arguments.split(' '))
         .output()
         .map_err(|error| format!("{program} {arguments}: {error}"))?;
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(format!(
+    if !output.status.success() {
+        return Err(format!(
             "{program} {arguments}: {}",
             String::from_utf8_lossy(&output.stderr).trim()
-        )),
+        ));
     }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

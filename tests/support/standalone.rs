@@ -43,7 +43,8 @@ impl Standalone {
                 .find(|line| line.starts_with(name));
             line.unwrap().split_whitespace().next_back().unwrap().to_owned()
         };
-        let (endpoint, server) = (value_of("S3"), value_of("minfs"));
+        let endpoint = value_of("S3");
+        let server = value_of("minfs");
         Standalone {
             process,
             endpoint,

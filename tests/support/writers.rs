@@ -25,11 +25,13 @@ impl Writers {
     pub async fn start(cluster: &Cluster, clients: usize) -> Writers {
         let client = cluster.any_client().await;
         client.create("/written", FileType::Directory).await.unwrap();
-        let (stop, count) = (Arc::<AtomicBool>::default(), Arc::<AtomicU64>::default());
+        let stop = Arc::<AtomicBool>::default();
+        let count = Arc::<AtomicU64>::default();
         let mut tasks = Vec::new();
         for n in 0..clients {
             let client = cluster.any_client().await;
-            let (stop, count) = (stop.clone(), count.clone());
+            let stop = stop.clone();
+            let count = count.clone();
             let kept = client.clone();
             let task = tokio::spawn(async move {
                 let mut written = Vec::new();

@@ -160,7 +160,8 @@ impl Profile {
         let config: PathBuf = path("AWS_CONFIG_FILE", "~/.aws/config");
         let credentials: PathBuf = path("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials");
         let files = format!("{} and {}", credentials.display(), config.display());
-        let (mut config, mut credentials) = (sections(&config)?, sections(&credentials)?);
+        let mut config = sections(&config)?;
+        let mut credentials = sections(&credentials)?;
         // Later sections in this list override earlier ones.
         let parts = [
             config.remove(name).filter(|_| name == "default"),
@@ -254,7 +255,8 @@ fn sections(path: &Path) -> Result<BTreeMap<String, Values>, String> {
         text => text.map_err(|error| format!("{}: {error}", path.display()))?,
     };
     let mut sections = BTreeMap::<String, Values>::new();
-    let (mut section, mut parent) = (None, None::<(String, usize)>);
+    let mut section = None;
+    let mut parent = None::<(String, usize)>;
     for (number, whole) in text.lines().enumerate() {
         let line = whole.trim();
         let indent = whole.len() - whole.trim_start().len();
@@ -268,12 +270,14 @@ fn sections(path: &Path) -> Result<BTreeMap<String, Values>, String> {
             continue;
         }
         let (Some(section), Some((name, value))) = (&mut section, line.split_once(['=', ':'])) else {
-            let (path, number) = (path.display(), number + 1);
+            let path = path.display();
+            let number = number + 1;
             return Err(format!(
                 "{path}, line {number}: expected `[profile]` or `name = value`"
             ));
         };
-        let (name, value) = (name.trim().to_ascii_lowercase(), value.trim().to_owned());
+        let name = name.trim().to_ascii_lowercase();
+        let value = value.trim().to_owned();
         parent = parent.filter(|(_, outer)| indent > *outer);
         match &parent {
             Some((parent, _)) => drop(section.insert(format!("{parent}.{name}"), value)),

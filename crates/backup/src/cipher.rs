@@ -104,10 +104,10 @@ impl Key {
     /// Fails with [`Error::Key`] if this key does not match `key_id`.
     pub fn seal_secret(&self, cluster: &str, key_id: &str, secret: &[u8]) -> Result<Vec<u8>> {
         let cipher = self.cipher(cluster);
-        match cipher.id().as_deref() == Some(key_id) {
-            true => Ok(cipher.seal(SECRET, vec![Bytes::copy_from_slice(secret)]).concat()),
-            false => Err(Error::Key(format!("it is not encrypted with the key in {self}"))),
+        if cipher.id().as_deref() != Some(key_id) {
+            return Err(Error::Key(format!("it is not encrypted with the key in {self}")));
         }
+        Ok(cipher.seal(SECRET, vec![Bytes::copy_from_slice(secret)]).concat())
     }
 }
 

@@ -41,7 +41,8 @@ impl Renewed {
     /// Reloads the credentials after S3 has refused them. If their source is unavailable, retries for up to five
     /// minutes.
     pub async fn replace(&self) {
-        let (mut current, began) = (self.current.lock().await, Instant::now());
+        let mut current = self.current.lock().await;
+        let began = Instant::now();
         while began.elapsed() < UNKNOWN_END {
             match self.read().await {
                 Some(renewed) => return *current = renewed,

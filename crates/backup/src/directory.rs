@@ -46,7 +46,8 @@ fn is_of_backups(name: &OsStr) -> bool {
 fn give(directory: BorrowedFd<'_>, name: &OsStr, (uid, gid): (u32, u32), levels: u32) -> io::Result<u64> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let entry = File::from(rustix::fs::openat(directory, name, flags, Mode::empty())?);
-    let (found, mut given) = (entry.metadata()?, 0);
+    let found = entry.metadata()?;
+    let mut given = 0;
     if found.is_dir() && levels > 0 {
         for child in Dir::read_from(&entry)?.flatten() {
             let name = OsStr::from_bytes(child.file_name().to_bytes());
@@ -72,19 +73,23 @@ pub(crate) struct Directory {
 impl Directory {
     /// Opens an existing backup directory. A missing directory is not created, because its disk may not be mounted.
     pub fn open(path: &Path) -> io::Result<Directory> {
-        let (entries, own) = (fs::read_dir(path)?.flatten(), path.metadata()?);
+        let entries = fs::read_dir(path)?.flatten();
+        let own = path.metadata()?;
         // When root runs this (with `sudo`), new files must belong to the account that normally makes the backups, so
         // that it can continue. That is the owner of the existing backups, or else the owner of the directory. Two
         // accounts are excluded, because they must not get to read the backup: the owner of a directory that contains
         // other folders, such as a home directory, and the owner of a file in a world-writable directory.
-        let (mut makers, mut has_folders) = (Vec::new(), false);
+        let mut makers = Vec::new();
+        let mut has_folders = false;
         for entry in entries.filter(|_| rustix::process::geteuid().is_root()) {
-            let (name, Ok(found)) = (entry.file_name(), entry.metadata()) else {
+            let name = entry.file_name();
+            let Ok(found) = entry.metadata() else {
                 continue;
             };
-            match is_of_backups(&name) {
-                true => makers.push((found.uid(), found.gid())),
-                false => has_folders |= found.is_dir() && name != "lost+found",
+            if is_of_backups(&name) {
+                makers.push((found.uid(), found.gid()));
+            } else {
+                has_folders |= found.is_dir() && name != "lost+found";
             }
         }
         makers.retain(|_| own.mode() & 0o002 == 0);
@@ -132,7 +137,8 @@ impl Directory {
                 continue;
             };
             if file.is_file() {
-                let (size, modified) = (file.len(), file.modified()?.into());
+                let size = file.len();
+                let modified = file.modified()?.into();
                 found.insert(format!("{folder}{name}"), Object { size, modified });
             } else if file.is_dir() && levels > 0 {
                 match self.list(&format!("{folder}{name}/"), levels - 1, found) {

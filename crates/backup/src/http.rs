@@ -73,10 +73,10 @@ impl Connector {
         let text = std::fs::read(path).map_err(|error| problem(&error))?;
         let certificates =
             Certificate::from_pem_bundle(&text).map_err(|error| problem(&with_causes(&error)))?;
-        match certificates.is_empty() {
-            true => Err(problem(&"it has no CA certificate")),
-            false => Ok(Connector { bundle: Some(text) }),
+        if certificates.is_empty() {
+            return Err(problem(&"it has no CA certificate"));
         }
+        Ok(Connector { bundle: Some(text) })
     }
 
     pub fn options(&self) -> ClientOptions {
@@ -161,9 +161,10 @@ impl HttpService for Service {
             .is_some_and(|query| query.contains("list-type=2"));
         let is_upload = request.method() == "PUT" && request.body().content_length() >= LARGE_BODY;
         let answered = async {
-            let response = match is_upload {
-                true => self.upload(request).await?,
-                false => self.library.execute(request).await?,
+            let response = if is_upload {
+                self.upload(request).await?
+            } else {
+                self.library.execute(request).await?
             };
             if !is_listing && !matches!(response.status().as_u16(), 400 | 403 | 409 | 507) {
                 return Ok(response);
@@ -185,9 +186,10 @@ impl HttpService for Service {
         // The error kind tells the library whether to retry. All of these requests are safe to retry. But if the server
         // has never answered, its address or certificate is probably wrong, and retrying would not help.
         let answer = answered.await;
-        let kind = match self.has_answered.fetch_or(answer.is_ok(), Relaxed) {
-            true => HttpErrorKind::Request,
-            false => HttpErrorKind::Unknown,
+        let kind = if self.has_answered.fetch_or(answer.is_ok(), Relaxed) {
+            HttpErrorKind::Request
+        } else {
+            HttpErrorKind::Unknown
         };
         answer.map_err(|error| match (error.kind(), kind) {
             _ if is_full(&error) => error,
@@ -204,7 +206,8 @@ impl Service {
     async fn upload(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let failed = |error: reqwest::Error| HttpError::new(HttpErrorKind::Request, error.without_url());
         let (head, mut body) = request.into_parts();
-        let (length, mut pieces) = (body.content_length(), Vec::new());
+        let length = body.content_length();
+        let mut pieces = Vec::new();
         while let Some(frame) = body.frame().await {
             let mut data = frame?.into_data().unwrap_or_default();
             while !data.is_empty() {
@@ -266,7 +269,8 @@ pub(crate) fn first_element<'x>(xml: &'x str, name: &str) -> Option<&'x str> {
 /// would make the whole listing fail.
 fn without_foreign_keys(listing: &str) -> String {
     let without = |text: &str, element: &str, field: &str| {
-        let (open, close) = (format!("<{element}>"), format!("</{element}>"));
+        let open = format!("<{element}>");
+        let close = format!("</{element}>");
         let kept = text.split_inclusive(&close).map(|part| {
             let Some((before, entry)) = part.split_once(&open) else {
                 return part;
@@ -281,10 +285,10 @@ fn without_foreign_keys(listing: &str) -> String {
                     .map_or_else(|| number.parse(), |hex| u32::from_str_radix(hex, 16));
                 number.is_ok_and(|number| number < 0x20 || number == 0x7f)
             };
-            match key.is_some_and(|key| Path::parse(key).is_err() || key.split("&#").skip(1).any(is_control))
-            {
-                true => before,
-                false => part,
+            if key.is_some_and(|key| Path::parse(key).is_err() || key.split("&#").skip(1).any(is_control)) {
+                before
+            } else {
+                part
             }
         });
         kept.collect::<String>()

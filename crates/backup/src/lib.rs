@@ -98,7 +98,8 @@ pub enum Error {
 
 impl Error {
     fn damaged(name: &str, what: impl ToString) -> Error {
-        let (name, what) = (name.to_owned(), what.to_string());
+        let name = name.to_owned();
+        let what = what.to_string();
         Error::Damaged { name, what }
     }
 
@@ -109,7 +110,8 @@ impl Error {
 
     /// Creates the error for a failed access to a local file or directory.
     pub fn local(path: &std::path::Path, why: impl ToString) -> Error {
-        let (place, why) = (path.display().to_string(), why.to_string());
+        let place = path.display().to_string();
+        let why = why.to_string();
         Error::Place { place, why }
     }
 }

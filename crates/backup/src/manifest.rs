@@ -159,10 +159,8 @@ impl Manifest {
             ..
         } = self;
         let [key_id, secret] = [&self.key_id, &self.sealed_secret].map(|text| text.as_deref().unwrap_or("-"));
-        let (content, lacking) = (
-            self.content.as_ref().map_or(0, |content| content.format),
-            self.unreadable_files(),
-        );
+        let content = self.content.as_ref().map_or(0, |content| content.format);
+        let lacking = self.unreadable_files();
         let text = format!("{cluster} {log_index} {sequence} {format} {key_id} {secret} {content} {lacking}");
         format!("{:016x}", xxhash_rust::xxh3::xxh3_64(text.as_bytes()))
     }
@@ -225,9 +223,10 @@ impl Manifest {
         if checksum != self.checksum {
             return differs("checksum", &checksum, &self.checksum);
         }
-        match hash.to_string() == self.state_hash {
-            true => Ok(()),
-            false => differs("state hash", &hash, &self.state_hash),
+        if hash.to_string() == self.state_hash {
+            Ok(())
+        } else {
+            differs("state hash", &hash, &self.state_hash)
         }
     }
 }

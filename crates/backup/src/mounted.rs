@@ -21,10 +21,8 @@ impl BackupLocation {
         let Some(mount_point) = self.mount_point() else {
             return Ok(());
         };
-        let (names, last) = (
-            self.names().await?,
-            std::fs::read_to_string(record).unwrap_or_default(),
-        );
+        let names = self.names().await?;
+        let last = std::fs::read_to_string(record).unwrap_or_default();
         let path = Path::new(&self.to_string()).canonicalize().unwrap_or_default();
         if names.is_empty() {
             mounts::check_mounted(&path).map_err(|why| Error::local(&path, why))?;

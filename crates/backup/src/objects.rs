@@ -19,12 +19,14 @@ const PIECE_BYTES: u64 = 1 << 20;
 
 impl BackupLocation {
     pub(crate) fn problem(&self, why: impl ToString) -> Error {
-        let (place, why) = (self.to_string(), why.to_string());
+        let place = self.to_string();
+        let why = why.to_string();
         Error::Place { place, why }
     }
 
     pub(crate) fn full(&self, why: impl ToString) -> Error {
-        let (place, why) = (self.to_string(), why.to_string());
+        let place = self.to_string();
+        let why = why.to_string();
         Error::Full { place, why }
     }
 

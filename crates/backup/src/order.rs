@@ -36,9 +36,10 @@ pub struct Chosen {
 impl Chosen {
     /// Returns a message that tells the user whether a newer backup exists.
     pub fn standing(&self) -> String {
-        match self.newer.is_empty() {
-            true => "It is the newest backup.".to_owned(),
-            false => self.newer.join("\n"),
+        if self.newer.is_empty() {
+            "It is the newest backup.".to_owned()
+        } else {
+            self.newer.join("\n")
         }
     }
 }

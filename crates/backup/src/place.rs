@@ -78,7 +78,8 @@ impl BackupLocation {
                 (path.display().to_string(), Store::Directory(dir))
             }
         };
-        let (scratch, key) = (std::env::temp_dir(), None);
+        let scratch = std::env::temp_dir();
+        let key = None;
         Ok((
             BackupLocation {
                 text,
@@ -268,12 +269,13 @@ impl BackupLocation {
                     newest.ok_or_else(|| Error::NotFound(format!("there is no backup in {self}")))??
                 }
             };
-            match lacks(&found) {
-                true => Err(Error::Usage(format!(
+            if lacks(&found) {
+                Err(Error::Usage(format!(
                     "{self}/{} holds no content of files: it was made without --with-content",
                     found.name
-                ))),
-                false => Ok(found),
+                )))
+            } else {
+                Ok(found)
             }
         })
     }
@@ -313,10 +315,10 @@ impl BackupLocation {
         let manifest: Manifest = serde_json::from_slice(&bytes).map_err(|error| damaged(&error))?;
         // Validate the name and the cluster id, because both are used in the paths of the backup's objects.
         let is_id = |id: &str| !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric());
-        match manifest.name == name && (manifest.content.is_none() || is_id(without_epoch(&manifest.cluster)))
-        {
-            true => Ok(manifest),
-            false => Err(damaged(&"it has another name, or no cluster")),
+        if manifest.name == name && (manifest.content.is_none() || is_id(without_epoch(&manifest.cluster))) {
+            Ok(manifest)
+        } else {
+            Err(damaged(&"it has another name, or no cluster"))
         }
     }
 

@@ -177,10 +177,10 @@ impl BackupLocation {
     pub async fn delete(&self, client: &Client, name: &str) -> Result<Deleted> {
         let deleted = self.delete_all(client, &[name.to_owned()]).await?;
         // An interrupted deletion may have left only bundles. Freeing those counts as success.
-        match deleted.names.is_empty() && deleted.freed_bytes == 0 {
-            true => Err(Error::NotFound(format!("there is no backup {name} in {self}"))),
-            false => Ok(deleted),
+        if deleted.names.is_empty() && deleted.freed_bytes == 0 {
+            return Err(Error::NotFound(format!("there is no backup {name} in {self}")));
         }
+        Ok(deleted)
     }
 
     /// Deletes these backups, and frees all content that no remaining backup needs. For a backup without content, it
@@ -196,14 +196,16 @@ impl BackupLocation {
         names: &'a [String],
     ) -> BoxFuture<'a, Result<Deleted>> {
         Box::pin(async move {
-            let (listed, states) = (self.list().await?, self.names_with(".state").await?);
+            let listed = self.list().await?;
+            let states = self.names_with(".state").await?;
             let readable = || listed.iter().filter_map(|listed| listed.manifest.as_ref().ok());
             for stays in readable().filter(|manifest| {
                 manifest.content.is_some() && manifest.is_intact() && !names.contains(&manifest.name)
             }) {
                 self.check_key(stays)?;
             }
-            let (mut deleted, mut snapshots) = (Deleted::default(), Vec::new());
+            let mut deleted = Deleted::default();
+            let mut snapshots = Vec::new();
             for name in names {
                 if !states.contains(name) && !listed.iter().any(|listed| listed.name == *name) {
                     continue;

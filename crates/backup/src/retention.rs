@@ -87,7 +87,8 @@ impl Keep {
         let is_in_doubt = |at: usize| at + 2 >= gaps.len() && is_jump(at);
         // A long gap next to a backward step may be the other half of the same clock error, so it does not count.
         let is_doubled = |at: usize| at > 0 && gaps[at - 1].is_none() || gaps.get(at + 1) == Some(&None);
-        let (mut kept, mut age) = (BTreeSet::from([&*newest.name]), Duration::ZERO);
+        let mut kept = BTreeSet::from([&*newest.name]);
+        let mut age = Duration::ZERO;
         let mut age_of_next = Duration::ZERO;
         for (at, manifest) in manifests.iter().enumerate().rev() {
             // The steps after a follower's backup reach up to its next backup.
@@ -215,7 +216,8 @@ mod tests {
 
     #[test]
     fn one_wrong_clock_makes_no_backup_outdated_and_ends_no_prune() {
-        let (within, every) = (Duration::from_secs(30 * 3600), Duration::from_secs(6 * 3600));
+        let within = Duration::from_secs(30 * 3600);
+        let every = Duration::from_secs(6 * 3600);
         for every in [None, Some(every)] {
             let keep = Keep {
                 within,

@@ -115,9 +115,10 @@ impl Bucket {
         if body.content_length() < LARGE_BODY {
             return sent.await;
         }
-        let _turn = match self.is_quick.load(Ordering::Relaxed) {
-            true => (Some(self.uploads.read().await), None),
-            false => (None, Some(self.uploads.write().await)),
+        let _turn = if self.is_quick.load(Ordering::Relaxed) {
+            (Some(self.uploads.read().await), None)
+        } else {
+            (None, Some(self.uploads.write().await))
         };
         let began = Instant::now();
         let answer = sent.await;
@@ -127,7 +128,8 @@ impl Bucket {
 
     /// Lists the objects in `folder`, as [`BackupLocation::objects`](crate::BackupLocation::objects) describes.
     pub async fn list(&self, folder: &str) -> Result<Objects> {
-        let (path, root) = (self.path(folder), self.prefix.parts().count());
+        let path = self.path(folder);
+        let root = self.prefix.parts().count();
         let below = Some(&path).filter(|path| !path.is_root());
         let found: Vec<_> = match folder {
             "" => {
@@ -140,7 +142,8 @@ impl Bucket {
         let objects = found.into_iter().map(|found| {
             let parts = found.location.parts().skip(root);
             let parts: Vec<_> = parts.map(|part| part.as_ref().to_owned()).collect();
-            let (size, modified) = (found.size, found.last_modified);
+            let size = found.size;
+            let modified = found.last_modified;
             (parts.join("/"), Object { size, modified })
         });
         Ok(objects.collect())

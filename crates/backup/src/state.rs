@@ -32,7 +32,8 @@ impl BackupLocation {
         Box::pin(async move {
             self.remove_leftovers(client).await;
             let (summary, pieces) = self.read_state(client, String::new()).await?;
-            let (name, lease) = (summary.snapshot.clone(), Lease::new(self));
+            let name = summary.snapshot.clone();
+            let lease = Lease::new(self);
             let object = format!("{name}.state");
             let made = async {
                 let sequence = self.check_new(&summary.cluster_id).await?;
@@ -98,7 +99,8 @@ impl BackupLocation {
         let cipher = self.cipher_for(&summary.cluster_id);
         let damaged = |what| Error::damaged(name, what);
         let mut receive = async |write: &mut (dyn FnMut(Vec<Bytes>) -> Result<()> + Send)| {
-            let (mut reader, mut sealer) = (Reader::default(), cipher.sealer(object));
+            let mut reader = Reader::default();
+            let mut sealer = cipher.sealer(object);
             while let Some((piece, blocks)) = pieces.try_next().await? {
                 reader.read(&piece).map_err(damaged)?;
                 take(blocks);

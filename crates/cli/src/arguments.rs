@@ -54,9 +54,10 @@ fn global_option(option: clap::Arg) -> clap::Arg {
 fn accept_any_names(command: clap::Command) -> clap::Command {
     accept_homes(command).mut_args(|argument| {
         let is_path = argument.is_positional() || argument.get_id() == "to";
-        match is_path && argument.get_value_parser().type_id() == TypeId::of::<String>() {
-            true => argument.value_parser(OsStringValueParser::new().map(|typed| escape_typed(&typed))),
-            false => argument,
+        if is_path && argument.get_value_parser().type_id() == TypeId::of::<String>() {
+            argument.value_parser(OsStringValueParser::new().map(|typed| escape_typed(&typed)))
+        } else {
+            argument
         }
     })
 }

@@ -181,13 +181,14 @@ fn in_runtime(arguments: Arguments, out: &mut Output, beside: Beside) -> Exit {
     if let Command::Backup(backup) = &arguments.command {
         backup.command.set_priority();
     }
-    let mut threads = match matches!(
+    let mut threads = if matches!(
         arguments.command,
         Command::S3(_) | Command::Console(_) | Command::Import(_)
     ) {
-        true => tokio::runtime::Builder::new_multi_thread(),
+        tokio::runtime::Builder::new_multi_thread()
+    } else {
         // One thread is enough: the work is waiting for servers. Files are read, written and hashed on separate threads.
-        false => tokio::runtime::Builder::new_current_thread(),
+        tokio::runtime::Builder::new_current_thread()
     };
     let runtime = match threads.enable_all().build() {
         Ok(runtime) => runtime,

@@ -162,10 +162,10 @@ impl Client {
     pub async fn locate_blocks(&self, request: LocateBlocksRequest) -> Result<Vec<Block>> {
         let count = request.block_ids.len();
         let blocks = rpc::locate_blocks(self, request).await?.blocks;
-        match blocks.len() == count {
-            true => Ok(blocks),
-            false => Err(missing_content("LocateBlocks")),
+        if blocks.len() != count {
+            return Err(missing_content("LocateBlocks"));
         }
+        Ok(blocks)
     }
 
     /// Finds the blocks in `request` that have no good replica, assigns them to DataServers that accept new blocks, and

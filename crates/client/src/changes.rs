@@ -177,10 +177,11 @@ impl Client {
                 match result {
                     Ok(_) => created.push((*path).to_owned()),
                     Err(Error::AlreadyExists(_)) if *path != clean.as_str() => (),
-                    Err(taken @ Error::AlreadyExists(_)) => match self.is_directory(path).await? {
-                        true => (),
-                        false => return Err(taken),
-                    },
+                    Err(taken @ Error::AlreadyExists(_)) => {
+                        if !self.is_directory(path).await? {
+                            return Err(taken);
+                        }
+                    }
                     Err(error) => return Err(error),
                 }
             }

@@ -509,9 +509,10 @@ impl Client {
             .members_asked
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let interval = match after_failure {
-            true => MEMBERS_INTERVAL / 15,
-            false => MEMBERS_INTERVAL,
+        let interval = if after_failure {
+            MEMBERS_INTERVAL / 15
+        } else {
+            MEMBERS_INTERVAL
         };
         let due = asked.elapsed() >= interval;
         if due {

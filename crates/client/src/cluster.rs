@@ -385,7 +385,8 @@ impl Client {
         if options.pinned || options.legacy_server || !self.members_are_due(after_failure) {
             return;
         }
-        let (client, server) = (self.clone(), server.clone());
+        let client = self.clone();
+        let server = server.clone();
         tokio::spawn(async move {
             let mut server = server.meta();
             let asked = server.get_leader(GetLeaderRequest {});

@@ -44,7 +44,8 @@ impl Client {
         &self,
         condition: impl Fn() -> Condition,
     ) -> impl Future<Output = Infallible> {
-        let (reporter, mut last) = (rand::random(), condition());
+        let reporter = rand::random();
+        let mut last = condition();
         if last != Condition::default() {
             self.report_condition(reporter, last.clone()).await;
         }

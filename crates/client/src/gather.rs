@@ -179,7 +179,8 @@ impl<Q, A> Calls<Q, A> {
     /// Takes the next batch from the queue. Returns an empty batch and releases this call slot if no request is
     /// waiting, or if another call is running and the batch would not be full.
     fn next(&mut self, limits: Limits) -> Vec<(Q, oneshot::Sender<A>)> {
-        let (mut taken, mut bytes) = (Vec::new(), 0);
+        let mut taken = Vec::new();
+        let mut bytes = 0;
         let mut state = lock(&self.state);
         let begins = state.calls == 1 || state.fill(limits);
         while begins && let Some(next) = state.waiting.pop_front() {
@@ -252,10 +253,13 @@ mod tests {
 
         /// Submits a question from a new task. The question is in the queue when this function returns.
         async fn ask(&self, question: u32, bytes: usize) -> tokio::task::JoinHandle<Option<u32>> {
-            let (gather, calls, permits) = (self.gather.clone(), self.calls.clone(), self.permits.clone());
+            let gather = self.gather.clone();
+            let calls = self.calls.clone();
+            let permits = self.permits.clone();
             let asked = tokio::spawn(async move {
                 let send = move |questions: Vec<u32>| {
-                    let (calls, permits) = (calls.clone(), permits.clone());
+                    let calls = calls.clone();
+                    let permits = permits.clone();
                     async move {
                         calls.send(questions.clone()).unwrap();
                         permits.acquire().await.unwrap().forget();
@@ -333,7 +337,8 @@ mod tests {
         let (server, mut called) = Server::new(LIMITS);
         let first = server.ask(1, 1).await;
         assert_eq!(called.recv().await.unwrap(), [1]);
-        let (second, third) = (server.ask(2, 1).await, server.ask(3, 1).await);
+        let second = server.ask(2, 1).await;
+        let third = server.ask(3, 1).await;
         // Cancelling the first caller cancels its call, so the next call starts.
         for ended in [second, first] {
             ended.abort();

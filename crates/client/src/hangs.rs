@@ -116,9 +116,12 @@ impl HangDetector {
     pub(crate) async fn until_too_few(&self, addresses: &[String], needed: usize) -> Vec<String> {
         loop {
             sleep(SILENCE).await;
-            let state = async |addr: &String| match self.check(addr).await {
-                true => Some(timeout(SILENCE, self.is_serving(addr)).await != Ok(None)),
-                false => None,
+            let state = async |addr: &String| {
+                if self.check(addr).await {
+                    Some(timeout(SILENCE, self.is_serving(addr)).await != Ok(None))
+                } else {
+                    None
+                }
             };
             let states = join_all(addresses.iter().map(state)).await;
             let count = |wanted| states.iter().filter(|state| **state == wanted).count();
@@ -163,10 +166,8 @@ impl HangDetector {
 
     /// Returns whether the DataServer reports itself as healthy, or `None` if it cannot be reached.
     async fn is_serving(&self, addr: &str) -> Option<bool> {
-        let (mut health, service) = (
-            HealthClient::new(self.channels.get(addr).ok()?),
-            self.service.to_owned(),
-        );
+        let mut health = HealthClient::new(self.channels.get(addr).ok()?);
+        let service = self.service.to_owned();
         match health.check(HealthCheckRequest { service }).await {
             Ok(answer) => Some(answer.get_ref().status() != ServingStatus::NotServing),
             Err(status) => std::error::Error::source(&status).is_none().then_some(true),

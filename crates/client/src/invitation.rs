@@ -77,7 +77,8 @@ impl Client {
     /// [`Error::Denied`] if no MetaServer returns its status.
     pub fn entrance(&self) -> BoxFuture<'_, Result<Entrance>> {
         Box::pin(async move {
-            let (statuses, tls) = (Statuses::of_members(self, None).await, &self.options().tls);
+            let statuses = Statuses::of_members(self, None).await;
+            let tls = &self.options().tls;
             // Trust reported connection details only from a standalone server. In a cluster, any DataServer could
             // report false addresses, and so direct people to another site.
             let is_single = tls.mode() == Mode::Off || tls.has_relay();
@@ -128,7 +129,8 @@ impl Client {
     /// Fails if the user does not exist, has too many keys, or the caller may not create keys for that user.
     pub async fn invite(&self, user: &str, entrance: Entrance) -> Result<(Invitation, String)> {
         let (token, key) = self.add_token(user).await?;
-        let (entrance, token) = (Some(entrance), token.to_string());
+        let entrance = Some(entrance);
+        let token = token.to_string();
         Ok((Invitation { entrance, token }, key))
     }
 }

@@ -219,7 +219,8 @@ async fn until_answered(client: &Client, kind: OperationKind, attempt: Attempt<'
     let first = tokio::time::timeout_at(deadline, servers.first_to_connect()).await;
     let mut rotation = ServerRotation::from(first.unwrap_or(preferred));
     let mut attempt_limit = options.attempt_timeout;
-    let (mut outcome_unknown, mut any_failed) = (false, false);
+    let mut outcome_unknown = false;
+    let mut any_failed = false;
     let mut http_ports = HashSet::new();
     loop {
         let server = servers.get(rotation.current);

@@ -56,7 +56,8 @@ pub(super) struct Server {
 
 impl Server {
     pub(super) fn new(addr: &str, options: &Options) -> Result<Self, InvalidAddress> {
-        let (tls, keep_alive) = (&options.tls, !options.legacy_server);
+        let tls = &options.tls;
+        let keep_alive = !options.legacy_server;
         // A client with a short attempt timeout, such as a DataServer, detects a dead server through that timeout. Its
         // connection can therefore have longer timeouts, and survive the delays of a congested link.
         let patience = if options.attempt_timeout <= SHORT_ATTEMPT {
@@ -183,7 +184,8 @@ impl Servers {
     /// refused, like the addresses of one host in "happy eyeballs" (RFC 8305). If none accepts, returns the
     /// preferred one.
     pub(super) async fn first_to_connect(&self) -> usize {
-        let (preferred, count) = (self.preferred(), self.count());
+        let preferred = self.preferred();
+        let count = self.count();
         if count == 1 || self.get(preferred).connected.initialized() {
             return preferred;
         }

@@ -18,7 +18,8 @@ pub fn of_copy(original: &Node, copy: &Node) -> Option<AttributeChange> {
     content.get("sealed")?;
     // Drop the reference to the original's upload, because that upload did not create the copy.
     content.as_object_mut()?.remove("upload");
-    let (mut own, mut change) = (fields(copy).unwrap_or_default(), AttributeChange::default());
+    let mut own = fields(copy).unwrap_or_default();
+    let mut change = AttributeChange::default();
     own.insert("content".to_owned(), content);
     let headers = own.entry("headers").or_insert(Map::new().into());
     headers

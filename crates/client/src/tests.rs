@@ -82,7 +82,8 @@ async fn a_listing_arrives_in_pages_and_survives_broken_streams() {
     for i in 0..5_500 {
         cluster.put(&format!("/{i:05}"), Kind::File);
     }
-    let (first, second) = (cluster.serve(), cluster.serve());
+    let first = cluster.serve();
+    let second = cluster.serve();
     first.break_listings();
     let client = client(&[&first.addr, &second.addr], Options::default()).await;
     let mut pages = client.pages("/", "0").unwrap();
@@ -111,7 +112,8 @@ async fn a_listing_arrives_in_pages_and_survives_broken_streams() {
 
 #[tokio::test]
 async fn a_dead_server_is_skipped_and_then_avoided() {
-    let (dead, server) = (DeadAddress::new(), Cluster::default().serve());
+    let dead = DeadAddress::new();
+    let server = Cluster::default().serve();
     let client = client(&[&dead.addr, &server.addr], Options::default()).await;
     client.create("/a", Kind::Directory).await.unwrap();
     client.stat("/a").await.unwrap();
@@ -121,7 +123,8 @@ async fn a_dead_server_is_skipped_and_then_avoided() {
 #[tokio::test]
 async fn an_unreachable_server_does_not_delay_a_write_and_the_write_is_sent_once() {
     let cluster = Cluster::default();
-    let (silent, servers) = (SilentAddress::new(), [cluster.serve(), cluster.serve()]);
+    let silent = SilentAddress::new();
+    let servers = [cluster.serve(), cluster.serve()];
     let addresses = [&silent.addr[..], &servers[0].addr, &servers[1].addr];
     let client = client(&addresses, Options::default()).await;
     let given_up = client.servers().get(0);
@@ -136,7 +139,8 @@ async fn an_unreachable_server_does_not_delay_a_write_and_the_write_is_sent_once
 #[tokio::test]
 async fn a_server_that_dies_between_two_requests_is_replaced_by_another() {
     let cluster = Cluster::default();
-    let (first, second) = (cluster.serve(), cluster.serve());
+    let first = cluster.serve();
+    let second = cluster.serve();
     let client = client(&[&first.addr, &second.addr], Options::default()).await;
     client.create("/a", Kind::Directory).await.unwrap();
     assert_eq!(second.asked(), []);
@@ -149,7 +153,8 @@ async fn a_server_that_dies_between_two_requests_is_replaced_by_another() {
 #[tokio::test]
 async fn a_hung_server_is_left_after_the_attempt_timeout() {
     let cluster = Cluster::default();
-    let (hung, live) = (cluster.serve(), cluster.serve());
+    let hung = cluster.serve();
+    let live = cluster.serve();
     hung.fail_always(Fault::Hang);
     let options = Options {
         attempt_timeout: Duration::from_millis(50),
@@ -163,7 +168,8 @@ async fn a_hung_server_is_left_after_the_attempt_timeout() {
 #[tokio::test]
 async fn the_client_follows_a_leader_that_it_did_not_know() {
     let cluster = Cluster::default();
-    let (follower, leader) = (cluster.serve(), cluster.serve());
+    let follower = cluster.serve();
+    let leader = cluster.serve();
     follower.fail_always(refuse(&leader));
     let client = client(&[&follower.addr], Options::default()).await;
     client.create("/a", Kind::Directory).await.unwrap();
@@ -179,7 +185,9 @@ async fn the_client_follows_a_leader_that_it_did_not_know() {
 #[tokio::test]
 async fn the_named_leader_is_tried_before_the_next_server_in_the_list() {
     let cluster = Cluster::default();
-    let (first, second, third) = (cluster.serve(), cluster.serve(), cluster.serve());
+    let first = cluster.serve();
+    let second = cluster.serve();
+    let third = cluster.serve();
     first.fail_next([refuse(&third)]);
     let client = client(&[&first.addr, &second.addr, &third.addr], Options::default()).await;
     client.create("/a", Kind::Directory).await.unwrap();
@@ -189,7 +197,8 @@ async fn the_named_leader_is_tried_before_the_next_server_in_the_list() {
 #[tokio::test]
 async fn a_pinned_client_does_not_follow_another_leader() {
     let cluster = Cluster::default();
-    let (follower, leader) = (cluster.serve(), cluster.serve());
+    let follower = cluster.serve();
+    let leader = cluster.serve();
     follower.fail_always(refuse(&leader));
     let client = client(
         &[&follower.addr],
@@ -218,7 +227,8 @@ async fn the_client_retries_during_an_election_and_while_the_queue_is_full() {
 #[tokio::test]
 async fn servers_are_asked_until_one_knows_the_leader() {
     let cluster = Cluster::default();
-    let (first, second) = (cluster.serve(), Cluster::default().serve());
+    let first = cluster.serve();
+    let second = Cluster::default().serve();
     let leader = MetaServerMsg {
         host: "meta1".into(),
         port: 9090,
@@ -232,7 +242,8 @@ async fn servers_are_asked_until_one_knows_the_leader() {
 #[tokio::test]
 async fn the_leader_is_preferred_when_it_is_known() {
     let cluster = Cluster::default();
-    let (first, second) = (cluster.serve(), cluster.serve());
+    let first = cluster.serve();
+    let second = cluster.serve();
     let client = client(&[&first.addr, &second.addr], Options::default()).await;
     client.prefer_leader().await;
     assert_eq!(client.servers().preferred(), 0);
@@ -248,7 +259,8 @@ async fn the_leader_is_preferred_when_it_is_known() {
 #[tokio::test]
 async fn a_client_in_use_finds_the_leader_by_itself() {
     let cluster = Cluster::default();
-    let (first, second) = (cluster.serve(), cluster.serve());
+    let first = cluster.serve();
+    let second = cluster.serve();
     let (host, port) = second.addr.rsplit_once(':').unwrap();
     cluster.state().leader = Some(MetaServerMsg {
         host: host.into(),

@@ -247,9 +247,10 @@ fn subscribe(
             let answer = server.files().watch(request).await.map_err(|status| {
                 let has_forgotten = Error::answer(&status).reason() == Some(Reason::ChangesExpired);
                 let mut forgetful = forgetful.lock().unwrap_or_else(PoisonError::into_inner);
-                match has_forgotten && forgetful.insert(server.addr.clone()) {
-                    true => Status::unavailable(status.message()),
-                    false => status,
+                if has_forgotten && forgetful.insert(server.addr.clone()) {
+                    Status::unavailable(status.message())
+                } else {
+                    status
                 }
             });
             let mut answers = answer?.into_inner();

@@ -35,9 +35,10 @@ impl<T> Last<T> {
     /// Returns how long this result is reused before the check runs again.
     fn rest(&self, inputs: u64) -> Duration {
         let rest = self.took * PAUSE;
-        match self.took >= COSTLY && self.good_for == Some(inputs) {
-            true => rest.max(LONGEST_REST.min(self.took * LONG_PAUSE)),
-            false => rest,
+        if self.took >= COSTLY && self.good_for == Some(inputs) {
+            rest.max(LONGEST_REST.min(self.took * LONG_PAUSE))
+        } else {
+            rest
         }
     }
 }
@@ -51,7 +52,8 @@ pub(crate) struct Cached<T>(Arc<Mutex<State<T>>>);
 
 impl<T> Default for Cached<T> {
     fn default() -> Self {
-        let (last, running) = (None, None);
+        let last = None;
+        let running = None;
         Cached(Arc::new(Mutex::new(State { last, running })))
     }
 }
@@ -111,7 +113,8 @@ mod tests {
     #[test]
     fn only_a_costly_check_with_a_good_result_and_the_same_inputs_rests_long() {
         let rest = |ms, good_for| {
-            let (ended, took) = (Instant::now(), Duration::from_millis(ms));
+            let ended = Instant::now();
+            let took = Duration::from_millis(ms);
             Last {
                 result: (),
                 ended,

@@ -108,7 +108,8 @@ impl Params {
     }
 
     pub(crate) async fn place(&self, client: &Client) -> Result<PageLocation> {
-        let (path, at) = (self.path()?, self.moment("at", client).await?);
+        let path = self.path()?;
+        let at = self.moment("at", client).await?;
         Ok(PageLocation { path, at })
     }
 
@@ -118,7 +119,8 @@ impl Params {
     }
 
     pub(crate) fn present_place(&self) -> Result<PageLocation> {
-        let (path, at) = (self.path()?, Moment::PRESENT);
+        let path = self.path()?;
+        let at = Moment::PRESENT;
         Ok(PageLocation { path, at })
     }
 }

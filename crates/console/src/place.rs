@@ -67,9 +67,10 @@ impl PageLocation {
     }
 
     pub(crate) fn title(&self) -> String {
-        match self.path.is_root() {
-            true => "All files".to_owned(),
-            false => shown(self.name()).into_owned(),
+        if self.path.is_root() {
+            "All files".to_owned()
+        } else {
+            shown(self.name()).into_owned()
         }
     }
 
@@ -83,9 +84,10 @@ impl PageLocation {
 
     pub(crate) fn url(&self, view: &str) -> String {
         let path = encode(self.path.as_str());
-        match self.is_past() {
-            true => format!("{view}?path={path}&at={}", self.at.number()),
-            false => format!("{view}?path={path}"),
+        if self.is_past() {
+            format!("{view}?path={path}&at={}", self.at.number())
+        } else {
+            format!("{view}?path={path}")
         }
     }
 

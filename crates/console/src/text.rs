@@ -43,18 +43,22 @@ pub(crate) fn shown(name: &str) -> Cow<'_, str> {
     if !name.contains(is_hidden) {
         return name.into();
     }
-    let escape = |c: char| match is_hidden(c) {
-        true => c.escape_default().to_string(),
-        false => c.to_string(),
+    let escape = |c: char| {
+        if is_hidden(c) {
+            c.escape_default().to_string()
+        } else {
+            c.to_string()
+        }
     };
     name.chars().map(escape).collect()
 }
 
 /// Normalizes a name for comparison with a filter: lower case, in Unicode form NFC.
 pub(crate) fn folded(name: &str) -> String {
-    match name.is_ascii() {
-        true => name.to_ascii_lowercase(),
-        false => name.to_lowercase().nfc().collect(),
+    if name.is_ascii() {
+        name.to_ascii_lowercase()
+    } else {
+        name.to_lowercase().nfc().collect()
     }
 }
 
@@ -88,7 +92,8 @@ impl Time {
 impl fmt::Display for Time {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let time = DateTime::from_timestamp_millis(self.0).unwrap_or_default();
-        let (exact, shown) = (time.format("%FT%T%.3fZ"), time.format("%F %T UTC"));
+        let exact = time.format("%FT%T%.3fZ");
+        let shown = time.format("%F %T UTC");
         write!(f, r#"<time datetime="{exact}">{shown}</time>"#)
     }
 }

@@ -86,12 +86,13 @@ impl Request {
     /// Delays the request if its address has sent too many wrong secrets. Call this before every check of a secret or a
     /// signature, and do the check with [`Self::judge`].
     pub(crate) async fn take_turn(&self) -> Result<()> {
-        match self.peer.connection.is_verified() || self.console.guesses.take_turn(self.address()).await {
-            true => Ok(()),
-            false => Err(Failure::busy(format!(
+        if self.peer.connection.is_verified() || self.console.guesses.take_turn(self.address()).await {
+            Ok(())
+        } else {
+            Err(Failure::busy(format!(
                 "too many wrong keys came from {}",
                 self.address()
-            ))),
+            )))
         }
     }
 
@@ -103,7 +104,8 @@ impl Request {
         is_proven: impl FnOnce(&ScopedKey) -> bool,
     ) -> Option<ScopedKey> {
         let user = key.as_ref().map(|key| key.user.clone());
-        let (key, peer) = (key.filter(is_proven), &self.peer);
+        let key = key.filter(is_proven);
+        let peer = &self.peer;
         if key.is_none() {
             self.console.guesses.add(self.address());
             peer.has_guessed.store(true, Ordering::Relaxed);

@@ -99,7 +99,8 @@ impl Copies {
     /// Starts the copy unless it is already running, and waits briefly for it. Fails with `ABORTED` if it is still
     /// unfinished.
     pub(crate) async fn make(self: &Arc<Self>, copy: Copy) -> Result<()> {
-        let (id, own) = (copy.id.clone(), self.clone());
+        let id = copy.id.clone();
+        let own = self.clone();
         let done = {
             let mut running = self.running();
             if running.len() >= MAX_COPIES {
@@ -109,7 +110,8 @@ impl Copies {
                 return Err(Status::resource_exhausted("too many volumes are being copied"));
             }
             let begin = || {
-                let (at, done) = (copy.at, async move { own.attempt(copy).await }.boxed().shared());
+                let at = copy.at;
+                let done = async move { own.attempt(copy).await }.boxed().shared();
                 tokio::spawn(done.clone());
                 (at, done)
             };
@@ -149,10 +151,8 @@ impl Copies {
     async fn attempt(self: Arc<Self>, copy: Copy) -> Result<()> {
         self.clean().await?;
         let _turn = self.turns.acquire().await;
-        let (id, attempt) = (
-            copy.id.clone(),
-            format!("{}-{:08x}", copy.id, rand::random::<u32>()),
-        );
+        let id = copy.id.clone();
+        let attempt = format!("{}-{:08x}", copy.id, rand::random::<u32>());
         let copied = self.copy(copy, &attempt).await;
         if let Err(error) = self.remove(&attempt).await {
             log::warn!(
@@ -177,7 +177,8 @@ impl Copies {
         }: Copy,
         attempt: &str,
     ) -> Result<()> {
-        let (client, above) = (&self.client, self.new.child(attempt));
+        let client = &self.client;
+        let above = self.new.child(attempt);
         let check_size = |size: u64| match quota.bytes.filter(|bytes| *bytes < size) {
             Some(bytes) => Err(Status::out_of_range(format!(
                 "{from} has {size} bytes, which do not fit into {bytes}"
@@ -201,13 +202,11 @@ impl Copies {
             .create(above.as_str(), Kind::Directory)
             .await
             .map_err(status)?;
-        let (to, mode) = (
-            above.child("volume"),
-            Mode::Copy {
-                replaces: false,
-                merges: false,
-            },
-        );
+        let to = above.child("volume");
+        let mode = Mode::Copy {
+            replaces: false,
+            merges: false,
+        };
         let plan = Plan::new(&client.at(at), from.as_str(), to.as_str(), mode);
         plan.apply(|_| ())
             .await

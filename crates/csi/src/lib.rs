@@ -144,7 +144,8 @@ async fn find_mounter(
     let name = request::hash(settings.state.canonicalize()?.as_os_str().as_encoded_bytes());
     let private = Path::new("/run/minfs-csi").join(name);
     kernel::make_private(&private)?;
-    let (mounter, shared) = (Mounter::listen(&private).await?, private.canonicalize()?);
+    let mounter = Mounter::listen(&private).await?;
+    let shared = private.canonicalize()?;
     Ok((
         shared,
         mounter

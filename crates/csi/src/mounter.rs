@@ -138,12 +138,12 @@ impl Job {
         let line = line.map_err(|error| format!("the mounter of this node does not answer: {error}"))?;
         let said: serde_json::Value = serde_json::from_str(&line).unwrap_or_default();
         let why = said["error"]["message"].as_str();
-        match said["pid"].is_number() {
-            true => Ok(()),
-            false => Err(why
+        if !said["pid"].is_number() {
+            return Err(why
                 .unwrap_or("its process has ended: see the mounter's log")
-                .to_owned()),
+                .to_owned());
         }
+        Ok(())
     }
 
     /// Starts the mount. Returns the child process, and the line that it prints once it is ready or has failed.
@@ -160,13 +160,13 @@ impl Job {
         unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::TERM))?)) };
         let mut child = command.spawn()?;
         let line = read_line(child.stdout.as_mut().ok_or(io::ErrorKind::BrokenPipe)?).await?;
-        match line.is_empty() {
-            true => Err(io::Error::other(format!(
+        if line.is_empty() {
+            return Err(io::Error::other(format!(
                 "it has ended ({})",
                 child.wait().await?
-            ))),
-            false => Ok((child, line)),
+            )));
         }
+        Ok((child, line))
     }
 
     /// Starts the mount with the driver's executable, and falls back to the mounter's own. The driver's copy may be on
@@ -228,7 +228,8 @@ impl Mounter {
 
     /// Runs mounts until `stop` completes. Then waits until each mount has committed its buffered writes and exited.
     pub(crate) async fn serve(self, mut stop: BoxFuture<'static, ()>) -> io::Result<()> {
-        let (mut mounts, stopping) = (JoinSet::new(), watch::Sender::new(false));
+        let mut mounts = JoinSet::new();
+        let stopping = watch::Sender::new(false);
         loop {
             tokio::select! {
                 accepted = self.0.accept() => match accepted {

@@ -49,9 +49,10 @@ pub(crate) struct Node {
 
 fn absolute(field: &str, path: &str) -> Result<PathBuf> {
     let path = Path::new(required(field, path)?);
-    match path.is_absolute() && path.file_name().is_some() {
-        true => Ok(path.components().collect()),
-        false => Err(Status::invalid_argument(format!("{field} is no absolute path"))),
+    if path.is_absolute() && path.file_name().is_some() {
+        Ok(path.components().collect())
+    } else {
+        Err(Status::invalid_argument(format!("{field} is no absolute path")))
     }
 }
 
@@ -104,7 +105,8 @@ impl Node {
         };
         let capability = request.volume_capability.as_ref();
         if !is_for_readers(capability) && options_of(capability).ok().as_ref() != Some(&record.options) {
-            let (target, options) = (target.display(), record.options);
+            let target = target.display();
+            let options = record.options;
             log::warn!("{target} keeps the mount options {options:?} until its pod is replaced");
         }
         Ok(true)
@@ -194,7 +196,8 @@ impl node_server::Node for Node {
 
     async fn node_unpublish_volume(&self, request: Request<VolumeAt>) -> CsiResult<Empty> {
         let VolumeAt { volume_id, path } = request.get_ref();
-        let (id, target) = (required("volume_id", volume_id)?, absolute("target_path", path)?);
+        let id = required("volume_id", volume_id)?;
+        let target = absolute("target_path", path)?;
         let record = self.volumes.find(|it| it.targets.contains_key(&target));
         if record.as_ref().is_some_and(|it| it.id != id) {
             // The target belongs to another volume, so there is nothing to unpublish.
@@ -256,7 +259,8 @@ impl node_server::Node for Node {
             used: signed(used),
             unit: unit.into(),
         };
-        let (bytes, free) = (space.f_blocks * space.f_frsize, space.f_bavail * space.f_frsize);
+        let bytes = space.f_blocks * space.f_frsize;
+        let free = space.f_bavail * space.f_frsize;
         let usage = vec![
             usage(Unit::Bytes, bytes, free, used.size + used.version_bytes),
             usage(

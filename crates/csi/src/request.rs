@@ -69,10 +69,10 @@ pub(crate) fn capabilities(numbers: &[i32]) -> Capabilities {
 }
 
 pub(crate) fn required<'t>(field: &str, text: &'t str) -> Result<&'t str> {
-    match text.is_empty() {
-        true => Err(Status::invalid_argument(format!("{field} is missing"))),
-        false => Ok(text),
+    if text.is_empty() {
+        return Err(Status::invalid_argument(format!("{field} is missing")));
     }
+    Ok(text)
 }
 
 pub(crate) fn signed(number: u64) -> i64 {
@@ -91,9 +91,10 @@ pub(crate) fn is_own(id: &str) -> bool {
 
 /// Returns the id for a volume or snapshot name. A name that is not usable as an id is hashed.
 pub(crate) fn id_of(name: &str) -> String {
-    match is_own(name) {
-        true => name.to_owned(),
-        false => format!("csi-{}", hash(name.as_bytes())),
+    if is_own(name) {
+        name.to_owned()
+    } else {
+        format!("csi-{}", hash(name.as_bytes()))
     }
 }
 

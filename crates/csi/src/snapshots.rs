@@ -62,13 +62,13 @@ impl Snapshots {
     }
 
     async fn record(&self, id: &str) -> Result<Option<Node>> {
-        match is_own(id) {
-            true => self
-                .client
+        if is_own(id) {
+            self.client
                 .find(&self.records.child_text(id))
                 .await
-                .map_err(status),
-            false => Ok(None),
+                .map_err(status)
+        } else {
+            Ok(None)
         }
     }
 

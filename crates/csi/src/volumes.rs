@@ -114,7 +114,8 @@ fn load(state: &Path) -> io::Result<BTreeMap<PathBuf, MountRecord>> {
 
 /// Copies this program to where a mounter in another container can run it.
 fn copy_program(state: &Path) -> io::Result<PathBuf> {
-    let (new, program) = (state.join("minfs.new"), state.join("minfs"));
+    let new = state.join("minfs.new");
+    let program = state.join("minfs");
     fs::copy("/proc/self/exe", &new)?;
     fs::rename(new, &program)?;
     Ok(program)
@@ -328,7 +329,8 @@ impl Volumes {
     }
 
     fn check_records(self: &Arc<Self>) -> io::Result<()> {
-        let (mut records, mut renewed) = (self.records(), Ok(()));
+        let mut records = self.records();
+        let mut renewed = Ok(());
         records.retain(|file, record| {
             let Ok(turn) = self.turn(&record.id).try_lock_owned() else {
                 return true;
@@ -385,7 +387,8 @@ impl Volumes {
         // Replace the `subPath` mounts first and the targets last. If this process is killed in between, the dead
         // targets still tell its successor which devices have crashed.
         for target in record.targets.keys() {
-            let (root, dead) = (mount.root(), mounts.top(target).map(|it| it.device.clone()));
+            let root = mount.root();
+            let dead = mounts.top(target).map(|it| it.device.clone());
             let replaced =
                 spawn_blocking(move || kernel::replace_sub_paths(&root, &dead.unwrap_or_default()));
             replaced
@@ -441,7 +444,8 @@ mod tests {
     #[test]
     fn a_record_of_0_5_0_is_read_beside_a_damaged_one() {
         let state = tempfile::tempdir().unwrap();
-        let (old, damaged) = (state.path().join("old.json"), state.path().join("damaged.json"));
+        let old = state.path().join("old.json");
+        let damaged = state.path().join("damaged.json");
         let text = r#"{"id":"a","path":"/volumes/a","options":["noexec"],"targets":{"/pods/1":true,"/pods/2":false}}"#;
         fs::write(&old, text).unwrap();
         fs::write(damaged, &text[..20]).unwrap();

@@ -117,10 +117,10 @@ pub fn parse_servers(list: &str, default_port: u16) -> Result<Vec<String>, Strin
             found.push(address);
         }
     }
-    match found.is_empty() {
-        true => Err(format!("not an address such as host:port: `{list}`")),
-        false => Ok(found),
+    if found.is_empty() {
+        return Err(format!("not an address such as host:port: `{list}`"));
     }
+    Ok(found)
 }
 
 /// Parses a list of server addresses from a command line. If no address has a port, at least one host name must
@@ -131,12 +131,12 @@ pub fn parse_servers(list: &str, default_port: u16) -> Result<Vec<String>, Strin
 pub fn find_servers(list: &str, default_port: u16) -> Result<Vec<String>, String> {
     let found = parse_servers(list, default_port)?;
     let has_no_ports = split_list(list).all(|server| Typed::parse(server).is_ok_and(|it| it.port.is_none()));
-    match has_no_ports && found.iter().all(|address| address.to_socket_addrs().is_err()) {
-        true => Err(format!(
+    if has_no_ports && found.iter().all(|address| address.to_socket_addrs().is_err()) {
+        return Err(format!(
             "not an address such as host:port, and no known host: `{list}`"
-        )),
-        false => Ok(found),
+        ));
     }
+    Ok(found)
 }
 
 /// Parses an address to listen on. `9000` means the loopback interface only, and `:9000` means all interfaces, as in

@@ -52,7 +52,9 @@ struct ChecksummedFile {
 
 impl ChecksummedFile {
     fn read(path: &Path) -> Option<ChecksummedFile> {
-        let (mut file, mut content, mut stored) = (File::open(path).ok()?, Vec::new(), [0; 4]);
+        let mut file = File::open(path).ok()?;
+        let mut content = Vec::new();
+        let mut stored = [0; 4];
         let modified = modified(&file)?;
         file.read_to_end(&mut content).ok()?;
         let has_one = fgetxattr(&file, ATTRIBUTE, &mut stored) == Ok(stored.len());
@@ -83,14 +85,16 @@ impl ChecksummedFile {
     /// Searches for a single flipped bit that explains the checksum mismatch, and tries to correct it in the file.
     /// Returns a warning if there is such a bit, and `None` otherwise.
     fn repair(&self, path: &Path) -> Option<String> {
-        let (mut content, shown) = (self.content.clone(), path.display());
+        let mut content = self.content.clone();
+        let shown = path.display();
         let bits = if content.len() < MAX_BYTES {
             8 * content.len()
         } else {
             0
         };
         for bit in 0..bits {
-            let (at, mask) = (bit / 8, 1 << (bit % 8));
+            let at = bit / 8;
+            let mask = 1 << (bit % 8);
             content[at] ^= mask;
             if self.checksum == Some(checksum_of(&content)) {
                 let repaired = File::options().write(true).open(path).and_then(|file| {
@@ -159,7 +163,8 @@ mod tests {
     #[test]
     fn each_flipped_bit_is_repaired_and_an_edit_stays() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, content) = (dir.path().join("id"), b"disk2\n");
+        let path = dir.path().join("id");
+        let content = b"disk2\n";
         crate::durable::replace_file(&path, content).unwrap();
         if rustix::fs::getxattr(&path, ATTRIBUTE, &mut [0; 4]) == Err(rustix::io::Errno::OPNOTSUPP) {
             return eprintln!("SKIPPED: the temporary directory has no extended attributes");

@@ -147,7 +147,8 @@ pub fn damaged(e: &io::Error) -> io::Error {
 
 /// Returns a copy of the error `e` with `path` in front of its message.
 pub fn with_path(path: &Path, e: &io::Error) -> io::Error {
-    let (message, number) = (format!("{}: {e}", path.display()), os_error(e));
+    let message = format!("{}: {e}", path.display());
+    let number = os_error(e);
     io::Error::new(e.kind(), AtPath { message, number })
 }
 

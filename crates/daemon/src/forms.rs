@@ -101,7 +101,8 @@ fn local(text: &str) -> DateTime<Local> {
 #[test]
 fn times() {
     let now = local("2026-12-26 15:00:00");
-    let (at, utc) = (|text| Some(local(text)), |text: &str| text.parse().ok());
+    let at = |text| Some(local(text));
+    let utc = |text: &str| text.parse().ok();
     let rows = [
         ("now|NOW|today|0s", Some(now)),
         (

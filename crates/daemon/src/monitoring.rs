@@ -116,7 +116,8 @@ impl Protocol for Pages {
     async fn serve(self: Arc<Self>, socket: TcpStream, connection: Arc<Connection>, stop: Stop) {
         let of_requests = connection.clone();
         let handler: http1::Handler = Box::new(move |request| {
-            let (pages, connection) = (self.clone(), of_requests.clone());
+            let pages = self.clone();
+            let connection = of_requests.clone();
             Box::pin(async move {
                 // Protect the connection from eviction only while the server computes the answer, not while the server
                 // waits for the client.

@@ -65,9 +65,10 @@ fn close_entry(path: &Path) -> io::Result<()> {
     // account owns it, because another account's link could point anywhere.
     let target = fs::metadata(path)?;
     let is_trusted = [0, rustix::process::geteuid().as_raw()].contains(&found.uid());
-    match is_trusted && target.is_dir() && target.mode() & SHARED == 0 {
-        true => close(path, &target),
-        false => Ok(()),
+    if is_trusted && target.is_dir() && target.mode() & SHARED == 0 {
+        close(path, &target)
+    } else {
+        Ok(())
     }
 }
 
@@ -135,9 +136,10 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         for name in paths {
             let path = root.path().join(name);
-            match name.ends_with('/') {
-                true => fs::create_dir(&path).unwrap(),
-                false => fs::write(&path, "").unwrap(),
+            if name.ends_with('/') {
+                fs::create_dir(&path).unwrap();
+            } else {
+                fs::write(&path, "").unwrap();
             }
             set_mode(&path, 0o755);
         }

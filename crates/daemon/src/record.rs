@@ -228,7 +228,9 @@ impl Writer {
 
     fn run(mut self, messages: &Receiver<Message>) {
         while let Ok(first) = messages.recv() {
-            let (mut text, mut lines, mut flushes) = (Vec::new(), 0, Vec::new());
+            let mut text = Vec::new();
+            let mut lines = 0;
+            let mut flushes = Vec::new();
             for message in std::iter::once(first).chain(messages.try_iter().take(QUEUE)) {
                 match message {
                     Message::Line(line) => {
@@ -320,7 +322,8 @@ mod tests {
     #[test]
     fn lines_are_appended_and_a_renamed_file_is_replaced_after_sighup() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, old) = (dir.path().join("a/record.log"), dir.path().join("old"));
+        let path = dir.path().join("a/record.log");
+        let old = dir.path().join("old");
         let [_, recorder] = ["/1", "/2"].map(|asked| {
             let recorder = Recorder::open(Some(&path), 0).unwrap();
             refuse(&recorder, asked);

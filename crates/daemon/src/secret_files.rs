@@ -48,10 +48,8 @@ pub fn copy(from: &Path, to: &Path) -> io::Result<bool> {
             to.join(name).display()
         )));
     }
-    let (version, former) = (
-        format!("..{:016x}", rand::random::<u64>()),
-        fs::read_link(to.join(DATA)),
-    );
+    let version = format!("..{:016x}", rand::random::<u64>());
+    let former = fs::read_link(to.join(DATA));
     fs::create_dir_all(to.join(&version))?;
     for (name, content) in &files {
         let mut options = File::options();
@@ -80,7 +78,8 @@ mod tests {
     #[test]
     fn the_copy_follows_its_source_and_outlives_it() {
         let dir = tempfile::tempdir().unwrap();
-        let (from, to) = (dir.path().join("from"), dir.path().join("to"));
+        let from = dir.path().join("from");
+        let to = dir.path().join("to");
         fs::create_dir(&from).unwrap();
         for name in ["node.pem", "node.key"] {
             fs::write(from.join(name), "old").unwrap();

@@ -25,7 +25,8 @@ impl SlowDisk {
         let Ok(mut state) = self.0.lock() else { return };
         let (slow, said) = &mut *state;
         *slow = if took > SLOW { slow.saturating_add(1) } else { 0 };
-        let (dir, ms) = (dir.display(), took.as_millis());
+        let dir = dir.display();
+        let ms = took.as_millis();
         if *slow >= IN_A_ROW && said.is_none_or(|said| said.elapsed() >= INTERVAL) {
             *said = Some(Instant::now());
             log::warn!("the disk of {dir} is slow: a flush takes {ms} ms, and every write waits for one");

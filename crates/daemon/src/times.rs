@@ -84,9 +84,10 @@ pub fn parse_distance(typed: &str) -> Result<Option<Duration>, String> {
 
 /// Formats a time for a message: in the local zone if stdout is a terminal, otherwise in UTC.
 pub fn in_message(time: DateTime<Utc>) -> String {
-    match io::stdout().is_terminal() {
-        true => time.with_timezone(&Local).format("%F %T %z").to_string(),
-        false => time.format("%F %T UTC").to_string(),
+    if io::stdout().is_terminal() {
+        time.with_timezone(&Local).format("%F %T %z").to_string()
+    } else {
+        time.format("%F %T UTC").to_string()
     }
 }
 

@@ -103,9 +103,10 @@ pub fn exact_bytes(bytes: u64) -> String {
 
 /// Makes a path argument expand a leading `~` to the home directory. Pass this function to [`clap::Command::mut_args`].
 pub fn accept_home(argument: clap::Arg) -> clap::Arg {
-    match argument.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
-        true => argument.value_parser(PathBufValueParser::new().map(minfs_input::home::expand)),
-        false => argument,
+    if argument.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
+        argument.value_parser(PathBufValueParser::new().map(minfs_input::home::expand))
+    } else {
+        argument
     }
 }
 
@@ -120,10 +121,11 @@ pub fn accept_homes(command: clap::Command) -> clap::Command {
 /// Returns a message for the user if the text is invalid.
 pub fn parse_id(id: &str) -> Result<String, String> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    match (1..=64).contains(&id.len()) && id.chars().all(plain) && !id.starts_with('.') {
-        true => Ok(id.to_owned()),
-        false => Err(format!(
+    if (1..=64).contains(&id.len()) && id.chars().all(plain) && !id.starts_with('.') {
+        Ok(id.to_owned())
+    } else {
+        Err(format!(
             "must be 1 to 64 letters, digits, `-`, `_` and `.`, is `{id}`"
-        )),
+        ))
     }
 }

@@ -198,7 +198,8 @@ impl DataServer {
     /// Completes if a disk is mounted over the data directory while the directory is still empty and not accepted by a
     /// cluster. The caller should then restart the DataServer, so that it uses the disk.
     pub fn disk_mounted(&self) -> impl Future<Output = ()> + use<> {
-        let (disk, blank) = (self.store.disk().clone(), self.blank.clone());
+        let disk = self.store.disk().clone();
+        let blank = self.blank.clone();
         async move {
             while blank.is_blank() {
                 if disk.is_replaced() {

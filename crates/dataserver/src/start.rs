@@ -376,8 +376,10 @@ async fn open(
     settings: &Settings,
     given: Option<String>,
 ) -> Result<(BlockStore, OwningCluster, String), StartError> {
-    let (dir, reserve) = (settings.data_dir.clone(), settings.reserved_space);
-    let (port, return_to) = (settings.listen.port(), settings.return_to.clone());
+    let dir = settings.data_dir.clone();
+    let reserve = settings.reserved_space;
+    let port = settings.listen.port();
+    let return_to = settings.return_to.clone();
     let opened = tokio::task::spawn_blocking(move || {
         let store = BlockStore::open(&dir, reserve)?;
         for name in SMALL_FILES {

@@ -13,10 +13,10 @@ pub(super) fn disk_full(message: String) -> Status {
 }
 
 pub(super) fn block_id(id: u64) -> Result<BlockId, Status> {
-    match (1..ID_LIMIT).contains(&id) {
-        true => Ok(BlockId(id)),
-        false => Err(Status::invalid_argument(format!("not a block id: {id}"))),
+    if !(1..ID_LIMIT).contains(&id) {
+        return Err(Status::invalid_argument(format!("not a block id: {id}")));
     }
+    Ok(BlockId(id))
 }
 
 /// Runs a blocking operation on a separate thread.

@@ -347,9 +347,10 @@ impl AdminService for Handler {
         state.sealed.extend(state.being_sealed.extract_if(.., asked));
         let written = &state.written;
         let sizes = request.get_ref().block_ids.iter().map(|block| BlockSize {
-            state: match written.contains(block) {
-                true => block_size::State::Written.into(),
-                false => block_size::State::Open.into(),
+            state: if written.contains(block) {
+                block_size::State::Written.into()
+            } else {
+                block_size::State::Open.into()
             },
             crc32c: sealed.contains(block).then_some(0),
             inverted_crc32c: sealed.contains(block).then_some(!0),

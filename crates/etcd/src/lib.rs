@@ -160,7 +160,8 @@ pub struct Key {
 
 impl Key {
     fn new(kv: &KeyValue) -> Key {
-        let (name, value) = (kv.key().to_vec(), kv.value().to_vec());
+        let name = kv.key().to_vec();
+        let value = kv.value().to_vec();
         Key {
             name,
             value,

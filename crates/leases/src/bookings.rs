@@ -53,7 +53,8 @@ pub fn book<S: StoreMut>(store: &mut S, session: u64, quotas: &[u64], room: Room
         put(store, key, &lease)?;
     }
     count(store, quotas, self::room(store, session, quotas[0])?, room)?;
-    let (key, quotas) = ((BOOKING, session, quotas[0]), quotas.to_vec());
+    let key = (BOOKING, session, quotas[0]);
+    let quotas = quotas.to_vec();
     put(store, key, &Booking { room, quotas })
 }
 

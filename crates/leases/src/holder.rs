@@ -93,7 +93,9 @@ impl Holder {
     /// Starts or continues a [turn](crate::turns) under a write lease. Keep the returned token for as long as the file
     /// lock is held. Returns `None` without a valid write lease.
     pub fn turn(&mut self, directory: u64, now: Duration) -> Option<Arc<()>> {
-        self.may_queue(directory, now).then_some(())?;
+        if !self.may_queue(directory, now) {
+            return None;
+        }
         let turn = &mut self.written.get_mut(&directory)?.turn;
         Some(turn.get_or_insert_with(|| (now, Arc::default())).1.clone())
     }
@@ -134,9 +136,10 @@ impl Holder {
             } else {
                 *began + TURN
             };
-            match Arc::strong_count(locks) > 1 {
-                true => now < (used + 2 * TURN).clamp(ends.max(since) + TURN, ends.max(since) + SLOW_LOCK),
-                false => now < ends.min(used + BUSY),
+            if Arc::strong_count(locks) > 1 {
+                now < (used + 2 * TURN).clamp(ends.max(since) + TURN, ends.max(since) + SLOW_LOCK)
+            } else {
+                now < ends.min(used + BUSY)
             }
         };
         if self.turns(&renewal).any(goes_on) {
@@ -169,7 +172,8 @@ impl Holder {
             return None;
         }
         self.requests += 1;
-        let (generation, number) = (self.generation, self.requests);
+        let generation = self.generation;
+        let number = self.requests;
         Some(*self.asked.entry(directory).or_insert(Request {
             directory,
             mode,
@@ -217,9 +221,10 @@ impl Holder {
     pub fn renewed(&mut self, sent: Duration, renewal: &Renewal) -> Duties {
         let mut duties = Duties::default();
         let has_turn = self.turns(renewal).next().is_some();
-        match has_turn {
-            true => self.postponed = Some((renewal.clone(), self.postponed.take().and_then(|it| it.1))),
-            false => duties = self.obey(renewal),
+        if has_turn {
+            self.postponed = Some((renewal.clone(), self.postponed.take().and_then(|it| it.1)));
+        } else {
+            duties = self.obey(renewal);
         }
         if renewal.generation > self.generation {
             self.generation = renewal.generation;

@@ -162,11 +162,13 @@ pub fn change_account<S: StoreMut, R>(
     session: u64,
     change: impl FnOnce(&mut Account) -> R,
 ) -> Result<R, S::Error> {
-    let (mut account, key) = (account(store, session)?, (ACCOUNT, session, 0));
+    let mut account = account(store, session)?;
+    let key = (ACCOUNT, session, 0);
     let result = change(&mut account);
-    match account.has_ended && account.directories == 0 {
-        true => store.set(key, None)?,
-        false => put(store, key, &account)?,
+    if account.has_ended && account.directories == 0 {
+        store.set(key, None)?;
+    } else {
+        put(store, key, &account)?;
     }
     Ok(result)
 }
@@ -243,9 +245,10 @@ pub fn take<S: StoreMut>(
 
 /// Grants a session the write lease on a directory that it has created under its write lease on `parent`.
 pub fn inherit<S: StoreMut>(store: &mut S, by: By, directory: u64, parent: u64) -> Result<(), S::Error> {
-    match lease(store, by.session, parent)?.is(Mode::Write) {
-        true => set_mode(store, by, &[directory, parent], Some(Mode::Write)),
-        false => Ok(()),
+    if lease(store, by.session, parent)?.is(Mode::Write) {
+        set_mode(store, by, &[directory, parent], Some(Mode::Write))
+    } else {
+        Ok(())
     }
 }
 
@@ -305,7 +308,8 @@ pub fn follow<S: StoreMut>(
 fn set_mode<S: StoreMut>(store: &mut S, by: By, way: &[u64], mode: Option<Mode>) -> Result<(), S::Error> {
     let old = lease(store, by.session, way[0])?;
     let more = |of| i64::from(mode == Some(of)) - i64::from(old.is(of));
-    let (reads, writes) = (more(Mode::Read), more(Mode::Write));
+    let reads = more(Mode::Read);
+    let writes = more(Mode::Write);
     let new = Lease {
         parent: way.get(1).copied().unwrap_or(old.parent),
         mode: mode.map_or(0, |mode| mode as i64),
@@ -359,7 +363,8 @@ fn save<S: StoreMut>(
             (false, false) | (true, true) => {}
         }
     }
-    let (key, exists) = ((LEASE, by.session, directory), new.blocks(Need::Move));
+    let key = (LEASE, by.session, directory);
+    let exists = new.blocks(Need::Move);
     let more = i64::from(exists) - i64::from(old.blocks(Need::Move));
     if more != 0 {
         change_account(store, by.session, |it| {
@@ -368,9 +373,10 @@ fn save<S: StoreMut>(
         let total: u64 = get(store, (TOTAL, 0, 0))?;
         put(store, (TOTAL, 0, 0), &total.saturating_add_signed(more))?;
     }
-    match exists {
-        true => put(store, key, &new),
-        false => store.set(key, None),
+    if exists {
+        put(store, key, &new)
+    } else {
+        store.set(key, None)
     }
 }
 
@@ -454,7 +460,8 @@ pub fn may_return<S: Store>(store: &S, now_ms: i64, directory: u64) -> Result<bo
 /// Recalls the write leases at and below `directory`, and starts a back-off against new ones. The recall is soft: a
 /// mount that does not answer keeps its leases and its session.
 pub fn recall_softly<S: StoreMut>(store: &mut S, now_ms: i64, directory: u64) -> Result<(), S::Error> {
-    let (need, by) = ((directory, Need::Flush), By { session: 0, now_ms });
+    let need = (directory, Need::Flush);
+    let by = By { session: 0, now_ms };
     let mut longer = backoff(store, by, need)?.unwrap_or_default();
     longer.until_ms = longer.until_ms.max(now_ms + BACKOFF_MS.0);
     put(store, slot(need), &longer)?;
@@ -475,7 +482,8 @@ pub fn flush<S: StoreMut>(
     sessions: &[u64],
     directories: &[u64],
 ) -> Result<Option<u64>, S::Error> {
-    let (mut leased, need) = (None, Need::Flush);
+    let mut leased = None;
+    let need = Need::Flush;
     for &directory in directories {
         let holders = rows::<_, u64>(store, (obstacle(need), directory), usize::MAX)?;
         for (holder, number) in holders.into_iter().filter(|it| sessions.contains(&it.0)) {
@@ -488,7 +496,8 @@ pub fn flush<S: StoreMut>(
             leased = Some(directory);
         }
     }
-    let (until_ms, except) = (now_ms + FLUSH_BACKOFF_MS, 0);
+    let until_ms = now_ms + FLUSH_BACKOFF_MS;
+    let except = 0;
     for &directory in directories.iter().filter(|_| leased.is_some()) {
         put(store, slot((directory, need)), &Backoff { until_ms, except })?;
     }
@@ -523,9 +532,10 @@ fn recall_from<S: StoreMut>(
 /// Recalls all leases of a session.
 pub fn recall_all<S: StoreMut>(store: &mut S, session: u64) -> Result<(), S::Error> {
     let is_new = get::<_, u64>(store, (obstacle(Need::Move), ROOT, session))? == 0;
-    match is_new && lease(store, session, ROOT)?.blocks(Need::Move) {
-        true => recall_from(store, session, (ROOT, Need::Move), None, false),
-        false => Ok(()),
+    if is_new && lease(store, session, ROOT)?.blocks(Need::Move) {
+        recall_from(store, session, (ROOT, Need::Move), None, false)
+    } else {
+        Ok(())
     }
 }
 
@@ -597,7 +607,8 @@ fn below<S: Store>(store: &S, session: u64, mut tops: Vec<u64>, need: Need) -> R
         return Ok(tops);
     }
     let mut leases = BTreeMap::from_iter(rows::<_, Lease>(store, (LEASE, session), usize::MAX)?);
-    let (mut children, mut found) = (BTreeMap::<u64, Vec<u64>>::new(), Vec::new());
+    let mut children = BTreeMap::<u64, Vec<u64>>::new();
+    let mut found = Vec::new();
     for (directory, lease) in &leases {
         children.entry(lease.parent).or_default().push(*directory);
     }
@@ -616,7 +627,8 @@ fn below<S: Store>(store: &S, session: u64, mut tops: Vec<u64>, need: Need) -> R
 /// Returns the oldest pending recall of each session that has one. Soft recalls are skipped, because they never lead to
 /// a revocation.
 pub fn standing<S: Store>(store: &S) -> Result<Vec<Standing>, S::Error> {
-    let (mut all, mut from) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut from = 0;
     while let Some((_, session, mut recall)) = first_key(store, RECALL, from)? {
         from = session + 1;
         if get::<_, Recall>(store, (RECALL, session, recall))?.is_soft {

@@ -47,7 +47,8 @@ impl Watchdog {
         standing: &[Standing],
         silence: impl Fn(u64) -> Duration,
     ) -> Vec<Revocation> {
-        let (mut before, mut due) = (std::mem::take(&mut self.seen), Vec::new());
+        let mut before = std::mem::take(&mut self.seen);
+        let mut due = Vec::new();
         for it in standing {
             let Standing { session, recall, .. } = *it;
             let mut seen = before.remove(&session).unwrap_or(SessionActivity {
@@ -68,7 +69,8 @@ impl Watchdog {
             if it.progress > seen.progress && seen.moves - moves < MAX_STEPS {
                 (seen.progress, seen.moves, seen.moved) = (it.progress, seen.moves + 1, Some(now));
             }
-            let (age, still) = (now - since, seen.moved.map_or(Duration::MAX, |moved| now - moved));
+            let age = now - since;
+            let still = seen.moved.map_or(Duration::MAX, |moved| now - moved);
             self.seen.insert(session, seen);
             // Revoke the read leases before ending a silent session. That may already complete the recall, if no write
             // lease conflicts with it.

@@ -71,7 +71,8 @@ impl Fs {
         }
         // Another client may have moved the directory, so ask the servers for each of its ancestors up to the mount's
         // root.
-        let (mut way, mut inode) = (Vec::new(), self.inode_of(number));
+        let mut way = Vec::new();
+        let mut inode = self.inode_of(number);
         while inode != root.inode {
             if !(1..ID_LIMIT).contains(&inode) || way.len() > MAX_DEPTH as usize {
                 return Err(Errno::ESTALE);

@@ -322,7 +322,8 @@ async fn tend_inodes(fs: Arc<Fs>) {
 
 impl Mounted {
     async fn attach(&mut self, config: fuser::Config) -> Result<(), Error> {
-        let (fs, directory) = (self.fs.clone(), self.directory.clone());
+        let fs = self.fs.clone();
+        let directory = self.directory.clone();
         if let Ok(path) = std::path::absolute(&directory) {
             fs.probes.mount_point.get_or_init(|| path);
         }

@@ -85,7 +85,8 @@ impl Window {
 impl Fs {
     /// Opens a directory, and returns its handle.
     pub(crate) async fn open_directory(self: &Arc<Self>, number: u64) -> u64 {
-        let (window, synced) = (Arc::default(), self.losses().now().into());
+        let window = Arc::default();
+        let synced = self.losses().now().into();
         if number == ROOT {
             // `df` opens the mount point, and must not wait for servers that are away.
             match &self.contact {

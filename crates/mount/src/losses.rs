@@ -208,7 +208,8 @@ impl Fs {
     /// are still to be reported, records that loss for its new ancestors too.
     pub(crate) fn carry_loss(&self, number: u64, parent: u64) {
         self.losses().moved(number, || {
-            let (old, mut new) = (self.above(number), self.above(parent));
+            let old = self.above(number);
+            let mut new = self.above(parent);
             new.push(parent);
             new.retain(|it| !old.contains(it));
             new

@@ -85,7 +85,8 @@ impl Monitored for Monitor {
     }
 
     fn metrics(&self) -> BoxFuture<'_, Registry> {
-        let (fs, mut all) = (&self.fs, registry());
+        let fs = &self.fs;
+        let mut all = registry();
         let registry = all.sub_registry_with_prefix("mount");
         fs.metrics.register(registry);
         let gauge = |value: usize| ConstGauge::new(value as u64);

@@ -127,7 +127,8 @@ fn check(directory: &Path) -> Result<u64, Error> {
         Ok(_) | Err(_) => return Err(Error::NoMountPoint(directory.to_owned())),
     };
     let is_mount_point = fs::metadata(directory.join("..")).is_ok_and(|above| above.dev() != there.dev());
-    let (major, minor) = (rustix::fs::major(there.dev()), rustix::fs::minor(there.dev()));
+    let major = rustix::fs::major(there.dev());
+    let minor = rustix::fs::minor(there.dev());
     let device = format!("{major}:{minor}");
     let mounts = mounts::current().unwrap_or_default();
     if is_mount_point

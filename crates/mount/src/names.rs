@@ -154,7 +154,8 @@ impl Fs {
         }
         let time = self.inherit(&parent, &mut node, umask).await?;
         node.extended.extend(place.attribute());
-        let (target, attributes) = (Some(parent.child(&place.name)), Some(attributes_of(&node)));
+        let target = Some(parent.child(&place.name));
+        let attributes = Some(attributes_of(&node));
         let operation = match node.special() {
             Special::None => Operation::Create(Create {
                 target,
@@ -289,7 +290,8 @@ impl Fs {
             ..Expected::default()
         };
         let name = self.to_change(&place).await?;
-        let (removed, target) = (name.inode, Some(name.target()));
+        let removed = name.inode;
+        let target = Some(name.target());
         self.note_removal(removed).await;
         let delete = Operation::Delete(Delete {
             target,
@@ -317,8 +319,12 @@ impl Fs {
             _ => return Err(Errno::EINVAL),
         };
         let expected = self.expected_of_rename(&from, &to, replace).await?;
-        let (old, new) = (self.to_change(&from).await?, self.to_change(&to).await?);
-        let (source, destination, moving, replaced) = (old.target(), new.target(), old.inode, new.inode);
+        let old = self.to_change(&from).await?;
+        let new = self.to_change(&to).await?;
+        let source = old.target();
+        let destination = new.target();
+        let moving = old.inode;
+        let replaced = new.inode;
         self.note_removal(replaced.filter(|_| replace == Replace::Yes))
             .await;
         self.prepare_for(pid, moving, &to).await?;
@@ -326,7 +332,8 @@ impl Fs {
             self.prepare_for(pid, replaced, &from).await?;
         }
         let outdated = from.attribute().filter(|_| from.name != to.name);
-        let (at, new_at) = (Some(source.clone()), Some(destination.clone()));
+        let at = Some(source.clone());
+        let new_at = Some(destination.clone());
         let (rename, effect) = match whiteout {
             None => (
                 Operation::Rename(Rename {
@@ -339,7 +346,8 @@ impl Fs {
             Some(owner) => {
                 let mut device = new_node(FileType::RegularFile, Mode::empty(), owner);
                 device.extended.extend(from.attribute());
-                let (replaces, attributes) = (replace == Replace::Yes, Some(attributes_of(&device)));
+                let replaces = replace == Replace::Yes;
+                let attributes = Some(attributes_of(&device));
                 (
                     Operation::RenameWhiteout(RenameWhiteout {
                         from: at,
@@ -424,7 +432,8 @@ impl Fs {
     ) -> Result<Expected> {
         let sticky = (self.is_sticky(from).await?, self.is_sticky(to).await?);
         let mut inodes = self.inodes();
-        let (moved, replaced) = (inodes.at(from), inodes.at(to));
+        let moved = inodes.at(from);
+        let replaced = inodes.at(to);
         let is_directory = moved
             .and_then(|it| inodes.get(it))
             .map(|it| it.attr.kind == FileType::Directory);

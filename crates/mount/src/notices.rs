@@ -53,7 +53,8 @@ impl Notices {
 
     /// Invalidates the pages that overlap `range`.
     pub(crate) async fn drop_range(&self, number: u64, range: std::ops::Range<u64>) {
-        let (offset, length) = (range.start, range.end - range.start);
+        let offset = range.start;
+        let length = range.end - range.start;
         self.send(move |notifier| notifier.inval_inode(INodeNo(number), offset as i64, length as i64))
             .await;
     }

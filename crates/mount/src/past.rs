@@ -138,7 +138,8 @@ impl Fs {
             }
         };
         let (target, node) = self.directory_at(directory, place.parent, moment).await?;
-        let (tree, inode) = (tree_at(&place, moment), node.inode);
+        let tree = tree_at(&place, moment);
+        let inode = node.inode;
         let attr = attr_of(tree.number(inode), &node);
         self.inodes()
             .remember(place, InodeKind::Real(Address { tree, inode, target }), attr);
@@ -237,7 +238,8 @@ mod tests {
 
     #[test]
     fn a_link_leads_to_a_whole_minute_and_stays_while_it_is_in_use() {
-        let (mut links, minute) = (Links::default(), Duration::from_secs(60));
+        let mut links = Links::default();
+        let minute = Duration::from_secs(60);
         assert_eq!(links.time("1m-ago", minute, 659_999), 540_000);
         assert_eq!(links.time("1m-ago", minute, 660_000), 540_000);
         assert_eq!(links.time("60s-ago", minute, 660_000), 600_000);

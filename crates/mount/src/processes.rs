@@ -191,7 +191,11 @@ mod tests {
                 &format!("7 (a) b) S 1 1 1 0 0 {flags} {}{exit_code}\n", "0 ".repeat(42)),
             )
         };
-        let (hangup, interrupt, kill, alarm, child) = (1, 1 << 1, 1 << 8, 1 << 13, 1 << 16);
+        let hangup = 1;
+        let interrupt = 1 << 1;
+        let kill = 1 << 8;
+        let alarm = 1 << 13;
+        let child = 1 << 16;
         assert_eq!(patience_of(alarm | child | hangup, 0, 0), None);
         assert_eq!(patience_of(interrupt, 0, 0), Some(HANDLED));
         assert_eq!(patience_of(kill, 0, 0), Some(Duration::ZERO));

@@ -147,8 +147,11 @@ impl Requests {
         work: impl FnOnce(Call) -> F,
         answer: impl FnOnce(R, T) + Send + 'static,
     ) {
-        let (id, pid, began) = (request.request_id(), request.pid(), Instant::now());
-        let (fs, waiting) = (self.fs.clone(), self.waiting.clone());
+        let id = request.request_id();
+        let pid = request.pid();
+        let began = Instant::now();
+        let fs = self.fs.clone();
+        let waiting = self.waiting.clone();
         let interrupt = Arc::new(Interrupt::default());
         let work = work(Call {
             fs: fs.clone(),

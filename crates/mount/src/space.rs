@@ -31,8 +31,10 @@ pub(crate) struct Space {
 
 impl Space {
     pub(crate) fn answer(self, reply: fuser::ReplyStatfs) {
-        let (all, free) = (self.bytes.0 / UNIT, self.bytes.1 / UNIT);
-        let (unit, name) = (UNIT as u32, MAX_NAME_BYTES as u32);
+        let all = self.bytes.0 / UNIT;
+        let free = self.bytes.1 / UNIT;
+        let unit = UNIT as u32;
+        let name = MAX_NAME_BYTES as u32;
         reply.statfs(all, free, free, self.files.0, self.files.1, unit, name, unit);
     }
 }

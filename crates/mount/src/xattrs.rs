@@ -162,11 +162,14 @@ impl Fs {
         if !flags.is_empty() {
             let must_exist = flags.contains(XattrFlags::XATTR_REPLACE);
             // Check the flags here too, because a queued change returns before the servers have checked them.
-            match self.node(number).await?.extended.contains_key(&name) {
-                true if flags.contains(XattrFlags::XATTR_CREATE) => return Err(Errno::EEXIST),
-                false if must_exist => return Err(Errno::ENODATA),
-                true | false => changes.expected.has_attributes = Some(must_exist),
+            let exists = self.node(number).await?.extended.contains_key(&name);
+            if exists && flags.contains(XattrFlags::XATTR_CREATE) {
+                return Err(Errno::EEXIST);
             }
+            if !exists && must_exist {
+                return Err(Errno::ENODATA);
+            }
+            changes.expected.has_attributes = Some(must_exist);
         }
         match value {
             Some(value) => drop(changes.attributes.set_extended.insert(name, value)),

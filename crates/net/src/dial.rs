@@ -30,7 +30,8 @@ const MAX_REMEMBERED: usize = 4096;
 /// # Errors
 /// Fails if the host name is unknown, or if none of its addresses accepts the connection.
 pub async fn dial(address: &str) -> io::Result<TcpStream> {
-    let (mut addresses, mut attempts) = (resolve(address).await?.into_iter(), JoinSet::new());
+    let mut addresses = resolve(address).await?.into_iter();
+    let mut attempts = JoinSet::new();
     let mut failure = io::Error::new(io::ErrorKind::NotFound, format!("{address} has no address"));
     let socket = loop {
         if let Some(next) = addresses.next() {

@@ -49,7 +49,8 @@ pub async fn unless_silent<T>(
     signs: &[&Movement],
     work: impl Future<Output = T>,
 ) -> Option<T> {
-    let (mut work, mut left) = (std::pin::pin!(work), limit);
+    let mut work = std::pin::pin!(work);
+    let mut left = limit;
     loop {
         if let Ok(done) = timeout(left, &mut work).await {
             return Some(done);
@@ -169,7 +170,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_silence_ends_work() {
-        let (second, moved, began) = (Duration::from_secs(1), Movement::default(), Instant::now());
+        let second = Duration::from_secs(1);
+        let moved = Movement::default();
+        let began = Instant::now();
         let work = async {
             for _ in 0..100 {
                 sleep(second).await;

@@ -137,7 +137,8 @@ impl PeerAdmission {
 
 impl AdmissionPolicy for PeerAdmission {
     fn admit(&self, request: &mut Request<Body>) -> Result<CallLimits, Status> {
-        let (caller, path) = (request.extensions().get::<Caller>(), request.uri().path());
+        let caller = request.extensions().get::<Caller>();
+        let path = request.uri().path();
         let account = request.extensions().get();
         self.check_role(caller, account).inspect_err(|refused| {
             let from = request.extensions().get().and_then(TcpConnectInfo::remote_addr);
@@ -149,7 +150,8 @@ impl AdmissionPolicy for PeerAdmission {
             self.record.turned_away(&author, call, "", refused.message());
         })?;
         let (running, max_bytes, time) = if WITHOUT_METADATA.contains(&path) {
-            let (bytes, time) = (UNVERIFIED_MESSAGE_BYTES, UNVERIFIED_CALL_TIME);
+            let bytes = UNVERIFIED_MESSAGE_BYTES;
+            let time = UNVERIFIED_CALL_TIME;
             (&self.unverified, Some(bytes), Some(time))
         } else {
             call_metadata::check(&self.identity, request.headers())?;

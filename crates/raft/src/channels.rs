@@ -139,7 +139,8 @@ impl Channels {
     pub fn update_members<'n>(&self, members: impl IntoIterator<Item = &'n Node>) {
         let mut addresses = self.addresses();
         for node in members {
-            let (name, address) = (node.name.clone(), node.raft_addr.clone());
+            let name = node.name.clone();
+            let address = node.raft_addr.clone();
             let before = addresses.members.insert(name, address);
             if before.is_some_and(|before| before != node.raft_addr) {
                 addresses.announced.remove(&node.name);
@@ -185,7 +186,9 @@ impl Channels {
     }
 
     fn connect_lazy(&self, peer: &str, class: ConnectionClass) -> Channel {
-        let (addresses, tls, peer) = (self.addresses.clone(), self.tls.clone(), peer.to_owned());
+        let addresses = self.addresses.clone();
+        let tls = self.tls.clone();
+        let peer = peer.to_owned();
         let ping = match class {
             ConnectionClass::Control | ConnectionClass::Peer => KEEP_ALIVE,
             ConnectionClass::Replication | ConnectionClass::Snapshot => BULK_PING,

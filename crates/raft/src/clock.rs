@@ -106,7 +106,8 @@ impl Readings {
         }
         let mut times = Vec::from_iter(times.chain([own.unix_ms]));
         times.sort_unstable();
-        let (earlier, later) = (times[(times.len() - 1) / 2], times[times.len() / 2]);
+        let earlier = times[(times.len() - 1) / 2];
+        let later = times[times.len() / 2];
         let is_behind = earlier < self.passed_ms.saturating_sub(CLOCK_TOLERANCE_MS);
         Some(if is_behind { later } else { earlier })
             .filter(|median| !agrees(median))
@@ -227,7 +228,10 @@ mod tests {
 
     #[test]
     fn one_wrong_clock_does_not_move_the_time() {
-        let (behind, right, ahead, at) = (5, 1_000_000, 9_000_000, Instant::now());
+        let behind = 5;
+        let right = 1_000_000;
+        let ahead = 9_000_000;
+        let at = Instant::now();
         let time = |own, peers: &[i64]| {
             let readings = peers.iter().map(|&unix_ms| Reading { unix_ms, at });
             let clocks = Readings {

@@ -97,10 +97,10 @@ impl FromStr for ClusterId {
             epoch: epoch.parse().map_err(|_| invalid())?,
         };
         // Accept only the canonical spelling, so that each id has exactly one text form.
-        match id.to_string() == text {
-            true => Ok(id),
-            false => Err(invalid()),
+        if id.to_string() != text {
+            return Err(invalid());
         }
+        Ok(id)
     }
 }
 

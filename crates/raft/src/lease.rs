@@ -48,9 +48,10 @@ impl GrantedLease {
         if stored < Some(length) {
             store(&path, length)?;
         }
-        let wait = match vote.is_some_and(|vote| vote.committed && vote.leader_id.node_id != me) {
-            true => stored.unwrap_or(length),
-            false => Duration::ZERO,
+        let wait = if vote.is_some_and(|vote| vote.committed && vote.leader_id.node_id != me) {
+            stored.unwrap_or(length)
+        } else {
+            Duration::ZERO
         };
         if wait > NOTICEABLE {
             log::info!("this node takes part in no election for {wait:?}: its last leader may have a lease");

@@ -396,9 +396,11 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<AppendResult<TypeConfig>> {
-        let (span, heartbeat) = (Span::of(&request), Sent::now(&request));
+        let span = Span::of(&request);
+        let heartbeat = Sent::now(&request);
         let limit = option.hard_ttl() * HEARTBEAT_INTERVALS;
-        let (open, mut request) = (self.heartbeats.take(), request.to_proto());
+        let open = self.heartbeats.take();
+        let mut request = request.to_proto();
         request.clock_ms = clock::own_ms();
         let sent = send_or_reopen(open, self.open_heartbeats(), request);
         let response = match tokio::time::timeout(limit, sent).await {

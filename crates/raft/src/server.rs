@@ -314,18 +314,16 @@ impl RaftService for RaftServer {
         // openraft's input stream cannot carry errors. So an error is stored here and ends that stream, and is then
         // sent to the leader after the last response.
         let failure = Failure::default();
-        let (raft, requests) = (
-            self.raft.clone(),
-            requests(self.clone(), messages, failure.clone()),
-        );
-        let results = match has_only_heartbeats {
-            true => requests
+        let raft = self.raft.clone();
+        let requests = requests(self.clone(), messages, failure.clone());
+        let results = if has_only_heartbeats {
+            requests
                 .then(move |request| heartbeat(raft.clone(), request))
-                .boxed(),
-            false => raft
-                .stream_append(requests)
+                .boxed()
+        } else {
+            raft.stream_append(requests)
                 .map(|result| result.map_err(stopped))
-                .boxed(),
+                .boxed()
         };
         let responses = results.map(move |result| {
             let clock_ms = if has_only_heartbeats { clock::own_ms() } else { 0 };
@@ -452,7 +450,9 @@ async fn heartbeat(
     if !request.entries.is_empty() {
         return Err(Status::invalid_argument("a heartbeat has entries"));
     }
-    let (vote, before, received) = (request.vote, request.prev_log_id, InstantOf::<TypeConfig>::now());
+    let vote = request.vote;
+    let before = request.prev_log_id;
+    let received = InstantOf::<TypeConfig>::now();
     let mut answer = pin!(raft.append_entries(request));
     let renewed = async {
         loop {

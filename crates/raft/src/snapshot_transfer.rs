@@ -173,7 +173,8 @@ where
     let mut file = File::create_new(incoming.path()).await.map_err(at)?;
     let mut left = announced.bytes;
     let mut checksum = Xxh3::new();
-    let (mut unflushed, mut begun) = (0, Instant::now());
+    let mut unflushed = 0;
+    let mut begun = Instant::now();
     let late = |_| {
         ReceiveError::Broken(tonic::Status::deadline_exceeded(
             "no further snapshot chunk within 30 s",

@@ -178,7 +178,8 @@ impl Handler<BuildSnapshot> for MemStore {
         let index = self.applied.last_applied.map_or(0, |id| id.index);
         let path = self.snapshots.join(format!("{index}.snapshot"));
         fs::write(&path, &bytes)?;
-        let (length, checksum) = (bytes.len() as u64, xxh3_64(&bytes));
+        let length = bytes.len() as u64;
+        let checksum = xxh3_64(&bytes);
         let snapshot = Snapshot {
             meta: SnapshotMeta {
                 last_log_id: self.applied.last_applied,

@@ -75,9 +75,10 @@ impl Exposure {
                 .any(|(path, has)| *path == above.to.path && has.read)
         };
         if public.is_any() && !step.and_above().any(is_named) {
-            match self.named.len() < NAMED {
-                true => self.named.push((step.to.path.clone(), public)),
-                false => self.others += 1,
+            if self.named.len() < NAMED {
+                self.named.push((step.to.path.clone(), public));
+            } else {
+                self.others += 1;
             }
         }
         let acl_of = |node| Attributes::of(node).acl;
@@ -95,9 +96,7 @@ pub async fn has_other_access(client: &Client, root: &str, path: &str, at: Momen
     let Some((bucket, _)) = place_of(root, path, true) else {
         return false;
     };
-    let (then, now) = (
-        client.at(at).stat(&bucket).await,
-        client.lagging().stat(&bucket).await,
-    );
+    let then = client.at(at).stat(&bucket).await;
+    let now = client.lagging().stat(&bucket).await;
     then.is_ok_and(|then| now.is_ok_and(|now| then.access != now.access))
 }

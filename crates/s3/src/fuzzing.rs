@@ -54,7 +54,8 @@ fn form(data: &[u8]) {
 /// the first NUL are used as the packed part sizes.
 fn attributes(data: &[u8]) {
     let mut parts = data.splitn(2, |byte| *byte == 0).map(<[u8]>::to_vec);
-    let (json, sizes) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+    let json = parts.next().unwrap_or_default();
+    let sizes = parts.next().unwrap_or_default();
     let names = [
         ATTRIBUTES,
         UPLOAD,
@@ -75,7 +76,8 @@ fn attributes(data: &[u8]) {
     let _ = (BucketSettings::of(&directory), Upload::of(&directory));
     let read = Attributes::of(&node);
     let _ = (headers_of(&read, ""), metadata_in(&read), read.part_checksum(1));
-    let (etag, sizes) = (etag_of(&node, &read), read.part_sizes());
+    let etag = etag_of(&node, &read);
+    let sizes = read.part_sizes();
     assert!(
         !etag.contains(|c: char| c.is_control() || "<>&\"".contains(c)),
         "{etag:?}"

@@ -41,7 +41,8 @@ impl Link<'_> {
             host, region, made, ..
         } = self;
         let day = made.split('T').next().unwrap_or_default();
-        let (scope, seconds) = ([day, region, "s3", "aws4_request"], self.lifetime.as_secs());
+        let scope = [day, region, "s3", "aws4_request"];
+        let seconds = self.lifetime.as_secs();
         let credential = format!("{}/{}", key.id, scope.join("/"));
         let credential = utf8_percent_encode(&credential, IN_QUERY);
         let path = format!("/{}", utf8_percent_encode(self.object, IN_PATH));

@@ -60,9 +60,10 @@ impl std::fmt::Display for Public {
             all.into_iter()
                 .filter_map(|(is_allowed, word)| is_allowed.then_some(word)),
         );
-        match allowed.is_empty() {
-            true => f.write_str("private"),
-            false => write!(f, "public: {}", allowed.join(", ")),
+        if allowed.is_empty() {
+            f.write_str("private")
+        } else {
+            write!(f, "public: {}", allowed.join(", "))
         }
     }
 }
@@ -108,9 +109,12 @@ fn is_folder(key: &str) -> bool {
 
 /// Escapes `*`, `?` and `$` in a key, so that a policy matches them literally.
 fn escaped(key: &str) -> String {
-    let escape = |c: char| match "*?$".contains(c) {
-        true => format!("${{{c}}}"),
-        false => c.to_string(),
+    let escape = |c: char| {
+        if "*?$".contains(c) {
+            format!("${{{c}}}")
+        } else {
+            c.to_string()
+        }
     };
     key.chars().map(escape).collect()
 }
@@ -123,7 +127,8 @@ fn reaches(pattern: &str, folder: &str) -> bool {
             .replace("${?}", "\u{2}")
             .replace("${$}", "$")
     };
-    let (pattern, folder) = (plain(pattern) + "/", plain(&escaped(folder)));
+    let pattern = plain(pattern) + "/";
+    let folder = plain(&escaped(folder));
     let fixed = pattern.split_once(['*', '?']);
     pattern.starts_with(&folder) || fixed.is_some_and(|(fixed, _)| folder.starts_with(fixed))
 }
@@ -157,7 +162,8 @@ impl Bucket {
     /// Returns what everybody may do at `key`, which is an object key or a folder prefix. For an object, pass its
     /// `file`, so that its ACL and tags are considered.
     pub fn public(&self, key: &str, file: Option<&Node>) -> Public {
-        let (name, attributes) = (self.name(), file.map(Attributes::of));
+        let name = self.name();
+        let attributes = file.map(Attributes::of);
         let acl = attributes
             .as_ref()
             .map(|attributes| self.access.stored.of_object(name, key, attributes.acl.as_ref()));
@@ -312,7 +318,8 @@ impl Bucket {
     }
 
     fn with_statements(&self, statements: Vec<Value>) -> AccessDocument {
-        let (mut policy, has_any) = (self.policy(), !statements.is_empty());
+        let mut policy = self.policy();
+        let has_any = !statements.is_empty();
         policy["Statement"] = statements.into();
         AccessDocument {
             policy: has_any.then(|| policy.to_string()),
@@ -322,7 +329,8 @@ impl Bucket {
 
     /// Returns the bucket's settings, changed so that everybody may read the object or folder `key`.
     fn opened(&self, key: &str) -> Result<AccessDocument> {
-        let (block, name) = (self.access.stored.block(), self.name());
+        let block = self.access.stored.block();
+        let name = self.name();
         if block.block_public_policy || block.restrict_public_buckets {
             return Err(refused(format!(
                 "the bucket {name} has a public access block: delete that first"
@@ -339,7 +347,8 @@ impl Bucket {
             if is_folder(key) { "*" } else { "" }
         ));
         let ours = |resources: Vec<Value>| json!({"Sid": SID, "Effect": "Allow", "Principal": {"AWS": ["*"]}, "Action": ["s3:GetObject"], "Resource": resources});
-        let ((mut open, other), mut resources) = (self.statements(), Vec::new());
+        let (mut open, other) = self.statements();
+        let mut resources = Vec::new();
         open.retain(|statement| {
             let its = list_of(&statement["Resource"]).to_vec();
             let is_ours = *statement == ours(its.clone());

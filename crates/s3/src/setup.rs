@@ -358,7 +358,8 @@ impl Wanted {
     /// Fails if a setting is invalid, or cannot be applied to this bucket. The message begins with the name of the
     /// setting.
     pub fn steps(&self, present: Present<'_>) -> Result<Vec<Step>, String> {
-        let (settings, mut steps) = (BucketSettings::of(present.node), Vec::new());
+        let settings = BucketSettings::of(present.node);
+        let mut steps = Vec::new();
         let mut add = |what: &str, operations| {
             steps.push(Step {
                 what: what.to_owned(),
@@ -398,9 +399,10 @@ impl Wanted {
         let mut expiries = rules
             .filter(|it| it.is_enabled && it.filter == Filter::default())
             .filter_map(|it| it.expiration);
-        let what = match expiries.any(|it| it != Expiration::ExpiredDeleteMarker) {
-            true => "lifecycle rules, by which ALL objects expire",
-            false => "lifecycle rules",
+        let what = if expiries.any(|it| it != Expiration::ExpiredDeleteMarker) {
+            "lifecycle rules, by which ALL objects expire"
+        } else {
+            "lifecycle rules"
         };
         steps.extend(present.attribute(
             what,

@@ -107,7 +107,8 @@ impl Owner {
 impl Lookup {
     /// The uid of the socket at `from` that is connected to `to`.
     fn uid(self, from: SocketAddr, to: SocketAddr) -> Option<u32> {
-        let (from, to) = (canonical(from), canonical(to));
+        let from = canonical(from);
+        let to = canonical(to);
         match self {
             Lookup::SockDiag => ask_kernel(from, to),
             Lookup::Proc => ["/proc/net/tcp", "/proc/net/tcp6"].iter().find_map(|path| {
@@ -264,7 +265,8 @@ mod tests {
     #[test]
     fn a_listening_socket_is_not_the_client() {
         let listener = net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let (from, to) = (listener.local_addr().unwrap(), "127.0.0.1:1".parse().unwrap());
+        let from = listener.local_addr().unwrap();
+        let to = "127.0.0.1:1".parse().unwrap();
         for lookup in [Lookup::SockDiag, Lookup::Proc] {
             assert_eq!(lookup.uid(from, to), None, "{lookup:?}");
         }

@@ -237,11 +237,12 @@ pub(crate) fn identity_params(
 /// Checks that `name` is safe to use as a directory name and as a part of a URI.
 fn check_name(name: &str) -> Result<(), IssueError> {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_.@".contains(c);
-    match (1..=64).contains(&name.len()) && name.chars().all(plain) && !name.starts_with('.') {
-        true => Ok(()),
-        false => Err(IssueError::Name(format!(
+    if (1..=64).contains(&name.len()) && name.chars().all(plain) && !name.starts_with('.') {
+        Ok(())
+    } else {
+        Err(IssueError::Name(format!(
             "a name must be 1 to 64 letters, digits, `-`, `_`, `.` and `@`, is `{name}`"
-        ))),
+        )))
     }
 }
 

@@ -82,9 +82,10 @@ impl Certificates {
     pub fn load(dir: &Path) -> Result<Certificates, TlsError> {
         let provider = Arc::new(provider());
         let path = dir.join(CERTIFICATE);
-        let chain = match path.exists() || dir.join(KEY).exists() {
-            true => read_chain(&path)?,
-            false => Vec::new(),
+        let chain = if path.exists() || dir.join(KEY).exists() {
+            read_chain(&path)?
+        } else {
+            Vec::new()
         };
         let trust = Trust::load(dir, &chain, &provider)?;
         let client = ClientConfig::builder_with_provider(provider.clone())

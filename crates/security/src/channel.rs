@@ -71,7 +71,8 @@ impl Tls {
         }
         let protocols = [PROTOCOL, relay::PROTOCOL.as_bytes()];
         let protocols = &protocols[..if role == Role::MetaServer { 2 } else { 1 }];
-        let (mode, expected) = (self.mode_for(address, role), Expected::any(role));
+        let mode = self.mode_for(address, role);
+        let expected = Expected::any(role);
         let stream = self
             .connect_in(mode, &expected, host_of(address), protocols, || dial(address))
             .await?;
@@ -84,10 +85,8 @@ impl Tls {
     /// Connects to the server at `address` through `relay`. A relay always presents a MetaServer's certificate, even
     /// when the target is a DataServer.
     async fn connect_through(&self, relay: &str, address: &str) -> io::Result<Stream> {
-        let (protocol, expected) = (
-            format!("{} {address}", relay::PROTOCOL),
-            Expected::any(Role::MetaServer),
-        );
+        let protocol = format!("{} {address}", relay::PROTOCOL);
+        let expected = Expected::any(Role::MetaServer);
         let stream = self
             .connect_in(
                 Mode::Required,
@@ -98,10 +97,10 @@ impl Tls {
             )
             .await;
         let stream = stream.map_err(|error| relay::unreachable(relay, address, error))?;
-        match speaks(&stream, &protocol) {
-            true => Ok(stream),
-            false => Err(refused(format!("{relay} is no relay any more"))),
+        if !speaks(&stream, &protocol) {
+            return Err(refused(format!("{relay} is no relay any more")));
         }
+        Ok(stream)
     }
 
     fn connector(

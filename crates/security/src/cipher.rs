@@ -52,7 +52,8 @@ impl SegmentSize {
     /// the whole plaintext.
     pub fn place_of(self, index: u64, length: u64) -> (Range<u64>, Range<u64>) {
         let begin = |index: u64| (index * self.room()).saturating_sub(HEADER as u64).min(length);
-        let (plain, before) = (begin(index)..begin(index + 1), HEADER as u64 + index * TAG as u64);
+        let plain = begin(index)..begin(index + 1);
+        let before = HEADER as u64 + index * TAG as u64;
         (
             plain.clone(),
             plain.start + before..plain.end + before + TAG as u64,
@@ -76,10 +77,8 @@ impl Message {
 
     fn new(key: &[u8; 32], associated: &[u8], header: &[u8; HEADER]) -> Message {
         let (salt, prefix) = header[1..].split_at(SALT);
-        let (extracted, info) = (
-            hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(key),
-            [associated],
-        );
+        let extracted = hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(key);
+        let info = [associated];
         let key = extracted
             .expand(&info, &AES_256_GCM)
             .expect("HKDF gives 32 bytes");
@@ -156,10 +155,8 @@ impl Sealer {
     }
 
     fn seal(&mut self, is_last: bool) -> Bytes {
-        let (mut segment, nonce) = (
-            std::mem::take(&mut self.waiting),
-            self.message.nonce(self.done, is_last),
-        );
+        let mut segment = std::mem::take(&mut self.waiting);
+        let nonce = self.message.nonce(self.done, is_last);
         let start = if self.done == 0 { HEADER } else { 0 };
         self.done += 1;
         let tag = self
@@ -173,11 +170,10 @@ impl Sealer {
 
 /// Decrypts a whole message. Returns `None` if authentication fails.
 pub fn open(key: &[u8; 32], associated: &[u8], size: SegmentSize, sealed: &[u8]) -> Option<Vec<u8>> {
-    let (message, length) = (
-        Message::after(key, associated, sealed)?,
-        size.plain_length(sealed.len() as u64)?,
-    );
-    let (mut opened, count) = (Vec::with_capacity(sealed.len()), size.count(length));
+    let message = Message::after(key, associated, sealed)?;
+    let length = size.plain_length(sealed.len() as u64)?;
+    let mut opened = Vec::with_capacity(sealed.len());
+    let count = size.count(length);
     for index in 0..count {
         let (plain, place) = size.place_of(index, length);
         opened.extend_from_slice(&sealed[place.start as usize..place.end as usize]);
@@ -193,7 +189,8 @@ mod tests {
 
     #[test]
     fn lengths_and_places_are_those_of_the_ciphertext() {
-        let (size, mut lengths) = (SegmentSize(100), Vec::new());
+        let size = SegmentSize(100);
+        let mut lengths = Vec::new();
         for length in 0..400 {
             let plain = Vec::from_iter((0..length).map(|at| at as u8));
             let mut sealer = Sealer::new(&[1; 32], b"a", size, usize::MAX);

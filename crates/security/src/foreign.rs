@@ -16,7 +16,8 @@ use crate::verifier::{Exception, ServerVerifier};
 /// Fails if `pem` contains no usable certificate.
 pub fn client_trusting(pem: &str) -> Result<ClientConfig, String> {
     let trusted = Vec::from_iter(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
-    let (mut roots, provider) = (RootCertStore::empty(), Arc::new(provider()));
+    let mut roots = RootCertStore::empty();
+    let provider = Arc::new(provider());
     roots.add_parsable_certificates(trusted.iter().cloned());
     let chains = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone()).build();
     let chains = chains.map_err(|_| "has no certificate in PEM")?;

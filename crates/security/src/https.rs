@@ -100,12 +100,13 @@ pub(crate) async fn refuse_plain_http(mut socket: TcpStream, advice: &str) -> io
         let is_s3 = String::from_utf8_lossy(&head[..length])
             .to_ascii_lowercase()
             .contains("x-amz-");
-        let (kind, body) = match is_s3 {
-            true => (
+        let (kind, body) = if is_s3 {
+            (
                 "application/xml",
                 format!("<Error><Code>InvalidRequest</Code><Message>{advice}</Message></Error>\n"),
-            ),
-            false => ("text/plain", format!("{advice}\n")),
+            )
+        } else {
+            ("text/plain", format!("{advice}\n"))
         };
         let length = body.len();
         let answer = format!(

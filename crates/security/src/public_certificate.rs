@@ -58,7 +58,8 @@ fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
 
 impl Served {
     fn load(chain_file: &Path, key_file: &Path) -> Result<Served, TlsError> {
-        let (chain, key) = (read_chain(chain_file)?, read_private_key(key_file)?);
+        let chain = read_chain(chain_file)?;
+        let key = read_private_key(key_file)?;
         let certificate = chain[0].clone();
         let valid =
             validity(&certificate).ok_or_else(|| invalid(chain_file, "the certificate is damaged"))?;
@@ -197,7 +198,8 @@ impl PublicCertificate {
 
     /// Returns the problem with this certificate that an operator must fix at the time `now`, if any.
     pub(crate) fn problem(&self, now: SystemTime) -> Option<String> {
-        let (state, file) = (self.state(), self.chain.display());
+        let state = self.state();
+        let file = self.chain.display();
         let (from, until) = match (&state.served, &state.refusal) {
             (Some(_), Some(why)) => return Some(format!("the certificate for HTTPS is not renewed: {why}")),
             (None, why) => {

@@ -122,10 +122,10 @@ impl Request {
         let protocol = if knows_relays { &self.protocol } else { PROTOCOL };
         let config = speaking(&certificate.config(SystemTime::now()), protocol.as_bytes());
         let stream = self.begun.into_stream(config).await?;
-        match knows_relays {
-            true => Ok(Stream::Tls(Box::new(Encrypted::new(stream, None)))),
-            false => Err(refused("this port is for minfs and for mounts")),
+        if !knows_relays {
+            return Err(refused("this port is for minfs and for mounts"));
         }
+        Ok(Stream::Tls(Box::new(Encrypted::new(stream, None))))
     }
 }
 

@@ -43,9 +43,10 @@ impl Authority {
     pub fn revoke(&self, identity: &Identity) -> Result<Revoked, IssueError> {
         let own = self.certificate()?;
         let record = self.dir.join(ISSUED);
-        let mut issued = match record.exists() {
-            true => read_certificates(&record)?,
-            false => Vec::new(),
+        let mut issued = if record.exists() {
+            read_certificates(&record)?
+        } else {
+            Vec::new()
         };
         let may_have_more = issued.first() != Some(&own);
         // Also include the certificate in the identity's directory, which may be older than `issued.pem`.
@@ -132,9 +133,10 @@ impl Authority {
     fn extend_list(&self, own: &CertificateDer<'_>, serials: &[Vec<u8>]) -> Result<(), IssueError> {
         let path = self.dir.join(CRL);
         let failed = |error| authority_error(&path, error);
-        let old = match path.exists() {
-            true => read_blocks(&path, PemKind::Lists)?,
-            false => Vec::new(),
+        let old = if path.exists() {
+            read_blocks(&path, PemKind::Lists)?
+        } else {
+            Vec::new()
         };
         let (mut revoked, others) = split(&old, own).map_err(|what| invalid(&path, what))?;
         let now = SystemTime::now();
@@ -190,7 +192,8 @@ fn serial(certificate: &CertificateDer<'_>, authority: &CertificateDer<'_>) -> O
 
 /// Splits the revocation lists in a file into the entries of this CA, and the PEM text of the lists of other CAs.
 fn split(lists: &[Block], own: &CertificateDer<'_>) -> Result<(Vec<RevokedCertParams>, String), String> {
-    let (mut revoked, mut others) = (Vec::new(), String::new());
+    let mut revoked = Vec::new();
+    let mut others = String::new();
     for list in lists {
         if issuer_of(&list.der, std::slice::from_ref(own)).is_err() {
             others += &list.to_pem();

@@ -140,9 +140,9 @@ impl Encrypted {
                 }
             }
         }
-        match self.is_refused {
-            true => Err(refused("the certificate of the other end is no longer accepted")),
-            false => Ok(()),
+        if self.is_refused {
+            return Err(refused("the certificate of the other end is no longer accepted"));
         }
+        Ok(())
     }
 }

@@ -445,16 +445,17 @@ impl TicketKeys {
                 "the ticket for block {block} has expired"
             )));
         };
-        match operations & operation as u8 != 0 && is_signed(key, ticket, block) {
-            true => Ok(()),
-            false => Err(Status::permission_denied(format!(
+        if operations & operation as u8 != 0 && is_signed(key, ticket, block) {
+            Ok(())
+        } else {
+            Err(Status::permission_denied(format!(
                 "the ticket does not allow to {} block {block} here",
                 match operation {
                     Operation::Read => "read",
                     Operation::Write => "write",
                     Operation::Delete => "delete",
                 }
-            ))),
+            )))
         }
     }
 }

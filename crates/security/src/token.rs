@@ -170,10 +170,10 @@ impl FromStr for TokenLimit {
             _ => return Err(NotAToken),
         };
         // Accept only the canonical spelling of a limit, because the HMAC chain signs its text.
-        match limit.to_string() == text {
-            true => Ok(limit),
-            false => Err(NotAToken),
+        if limit.to_string() != text {
+            return Err(NotAToken);
         }
+        Ok(limit)
     }
 }
 
@@ -323,10 +323,8 @@ mod tests {
 
     #[test]
     fn a_token_is_read_from_a_file_of_windows() {
-        let (file, text) = (
-            tempfile::NamedTempFile::new().unwrap(),
-            format!("\u{feff}{}\r\n", narrowed()),
-        );
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = format!("\u{feff}{}\r\n", narrowed());
         let utf16 = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         for bytes in [utf16, text.clone().into_bytes()] {
             std::fs::write(&file, bytes).unwrap();

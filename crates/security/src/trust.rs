@@ -157,8 +157,8 @@ pub(crate) fn issuer_of(list: &[u8], authorities: &[CertificateDer<'_>]) -> Resu
             is_known = true;
         }
     }
-    match is_known {
-        true => Ok(issuer.as_raw().to_vec()),
-        false => Err(format!("has a list of {issuer}, which is no trusted CA")),
+    if !is_known {
+        return Err(format!("has a list of {issuer}, which is no trusted CA"));
     }
+    Ok(issuer.as_raw().to_vec())
 }

@@ -116,10 +116,8 @@ fn provider(path: &Path, name: &str, entry: ProviderConfig, rules: Vec<Rule>) ->
     if rules.is_empty() {
         return Err("it has no rules, so nobody could sign in".to_owned());
     }
-    let (secret_file, secret_variable) = (
-        entry.client_secret_file.as_deref(),
-        entry.client_secret_env.as_deref(),
-    );
+    let secret_file = entry.client_secret_file.as_deref();
+    let secret_variable = entry.client_secret_env.as_deref();
     let ca_file = entry.ca_file.map(|file| yaml::beside(path, &file));
     let keys_last = entry.keys_last.as_deref().map(parse_duration).transpose();
     let keys_last = keys_last.map_err(|why| format!("keys_last {why}"))?;

@@ -13,7 +13,8 @@ impl Provider {
     /// Returns the claim that identifies the person, which is normally `sub`. Microsoft Entra ID gives each client a
     /// different `sub`, so there `oid` is used. Entra ID is recognized by an issuer that contains the tenant id `tid`.
     fn subject<'c>(&self, claims: &'c Claims) -> &'c str {
-        let (object, tenant) = (text(claims, "oid"), text(claims, "tid"));
+        let object = text(claims, "oid");
+        let tenant = text(claims, "tid");
         let is_entra =
             !object.is_empty() && !tenant.is_empty() && self.issuer.split('/').any(|part| part == tenant);
         if is_entra { object } else { text(claims, "sub") }
@@ -49,10 +50,10 @@ impl Provider {
             Some(_) => return Err(denied("it is no text")),
             None => return Err(denied("the token lacks it")),
         };
-        match is_trusted(claims, name) {
-            true => Ok(valid_user_name(&format!("{}.{own}", self.name))),
-            false => Err(denied("the address is not verified")),
+        if !is_trusted(claims, name) {
+            return Err(denied("the address is not verified"));
         }
+        Ok(valid_user_name(&format!("{}.{own}", self.name)))
     }
 }
 

@@ -181,7 +181,8 @@ impl Provider {
             .header("accept", "application/json, application/jwk-set+json")
             .send()
             .await;
-        let (mut answer, mut body) = (sent.map_err(outbound::cause).map_err(failed)?, Vec::new());
+        let mut answer = sent.map_err(outbound::cause).map_err(failed)?;
+        let mut body = Vec::new();
         loop {
             let piece = match answer.chunk().await {
                 Ok(Some(piece)) => piece,
@@ -213,7 +214,8 @@ impl Provider {
                 .filter(|it| !it.is_empty())
                 .fold(text.to_owned(), hide)
         });
-        let (status, reason) = (answer.status(), reason(said.as_deref().unwrap_or_default()));
+        let status = answer.status();
+        let reason = reason(said.as_deref().unwrap_or_default());
         match document["error"].as_str() {
             Some("invalid_grant") => Err(Refusal::Invalid(format!(
                 "its code was used already, or is too old{reason}"
@@ -291,7 +293,8 @@ impl Provider {
             (_, Ok(fetches)) => fetches,
             (None, Err(_)) => self.fetches.clone().lock_owned().await,
         };
-        let (last, has_key) = (self.last(), usable().is_some());
+        let last = self.last();
+        let has_key = usable().is_some();
         let is_fresh = last.as_ref().is_some_and(|(since, _)| since.elapsed() < FRESH);
         let was_searched = fetches
             .for_unknown_key

@@ -39,10 +39,8 @@ fn admits(provider: &Provider, token: &Claims) -> bool {
 
 #[test]
 fn the_tokens_of_the_usual_providers_are_admitted_and_get_a_name() {
-    let (tenant, object) = (
-        "9188040d-6c67-4c5b-b112-36a304b66dad",
-        "0b0e7d6c-1111-4222-8333-444455556666",
-    );
+    let tenant = "9188040d-6c67-4c5b-b112-36a304b66dad";
+    let object = "0b0e7d6c-1111-4222-8333-444455556666";
     let entra = format!("https://login.microsoftonline.com/{tenant}/v2.0");
     let zitadel = "urn:zitadel:iam:org:project:roles";
     for (issuer, rule, token, name) in [
@@ -113,7 +111,8 @@ fn the_tokens_of_the_usual_providers_are_admitted_and_get_a_name() {
             "corp.system-serviceaccount-shop-app-",
         ),
     ] {
-        let (provider, token) = (provider(issuer, rule), claims(token));
+        let provider = provider(issuer, rule);
+        let token = claims(token);
         assert!(admits(&provider, &token), "{issuer}");
         let user = provider.user_name(&token).unwrap();
         assert!(user.starts_with(name), "{user}");

@@ -247,9 +247,11 @@ struct Disk {
 
 fn disk_of(dir: &Path) -> io::Result<Disk> {
     let FreeSpace { size, bytes, inodes } = FreeSpace::of(dir)?;
-    let free = match bytes < LAST_BYTES || inodes < NEEDED_INODES {
-        true if has_room(dir, LAST_BYTES) => LAST_BYTES,
-        true | false => bytes,
+    let looks_full = bytes < LAST_BYTES || inodes < NEEDED_INODES;
+    let free = if looks_full && has_room(dir, LAST_BYTES) {
+        LAST_BYTES
+    } else {
+        bytes
     };
     Ok(Disk { free, size })
 }

@@ -334,7 +334,8 @@ impl AuditorActor {
     /// Begins to read the whole state on a background thread.
     fn begin_verification(&mut self, ctx: &mut Context<Self>) {
         self.begun += 1;
-        let (number, counter) = (self.begun, Arc::<AtomicU64>::default());
+        let number = self.begun;
+        let counter = Arc::<AtomicU64>::default();
         self.scanned = Some(counter.clone());
         let state = self.state.clone();
         let scan = background::run("verification", move || scan(&state, number, &counter));

@@ -125,9 +125,12 @@ impl Fixture {
 }
 
 fn from(hashes: &Hashes, first: u64, value: u128) -> Hashes {
-    let changed = hashes.iter().map(|(index, hash)| match *index >= first {
-        true => (*index, StateHash(value + u128::from(*index))),
-        false => (*index, *hash),
+    let changed = hashes.iter().map(|(index, hash)| {
+        if *index >= first {
+            (*index, StateHash(value + u128::from(*index)))
+        } else {
+            (*index, *hash)
+        }
     });
     changed.collect()
 }

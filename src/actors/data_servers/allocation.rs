@@ -135,7 +135,8 @@ impl Contacts {
         // Once one DataServer has sent two heartbeats, every running DataServer has probably sent its first.
         let all_are_due = self.heard.values().any(|contact| contact.heartbeats > 1);
         let mut targets = Targets::default();
-        let (mut present, mut unheard) = (Vec::new(), Vec::new());
+        let mut present = Vec::new();
+        let mut unheard = Vec::new();
         let places = places(servers.iter().map(|known| (&*known.zone, &*known.addr)));
         let may_take = |known: &DataServer| known.own_from.is_some() && known.mode != ServerMode::Draining;
         for (known, place) in servers.iter().zip(places).filter(|(known, _)| may_take(known)) {
@@ -208,7 +209,8 @@ impl Targets {
                 .any(|it| it.server == *server && devices.contains(&it.zone))
         };
         if (1..wanted).contains(&open) && self.servers.iter().all(|(server, _)| shares(server)) {
-            let (mut seen, turns) = (BTreeSet::new(), start % self.servers.len() as u64);
+            let mut seen = BTreeSet::new();
+            let turns = start % self.servers.len() as u64;
             self.servers.rotate_left(turns as usize);
             self.servers.retain(|(_, place)| seen.insert(place.zone));
             self.servers.sort_by_key(|(server, _)| *server);
@@ -218,10 +220,8 @@ impl Targets {
     /// Returns whether `replicas` replicas could be spread over more failure domains if no DataServer were full.
     fn are_crowded(&self, replicas: usize) -> bool {
         let open = self.servers.iter().map(|(_, place)| *place);
-        let (now, best) = (
-            spread(open.clone()),
-            spread(open.chain(self.full.iter().copied())),
-        );
+        let now = spread(open.clone());
+        let best = spread(open.chain(self.full.iter().copied()));
         now.zones < best.zones.min(replicas) || now.hosts < best.hosts.min(replicas)
     }
 }
@@ -278,10 +278,10 @@ impl AllocationPlanner {
         if have < QUORUM.min(plan.replication as usize) {
             return Err(refusals::too_few_for_inline(QUORUM, have).into());
         }
-        match self.has_inline_room(inline::MAX_BYTES) {
-            true => Ok(()),
-            false => Err(refusals::too_much_inline().into()),
+        if !self.has_inline_room(inline::MAX_BYTES) {
+            return Err(refusals::too_much_inline().into());
         }
+        Ok(())
     }
 
     fn has_inline_room(&self, most: u64) -> bool {
@@ -409,9 +409,10 @@ impl AllocationPlanner {
     /// MetaServers then accept the content even if no DataServer is available, and keep it until DataServers are back.
     pub fn plan_write(&mut self, inline: u64, has_returned: bool, term: u64, now: Instant) -> AllocationPlan {
         let plan = (inline > 0).then(|| self.plan(inline, term, now).ok()).flatten();
-        let plan = match has_returned && inline > 0 && self.has_inline_room(inline::MAX_RETURNED_BYTES) {
-            true => plan.or_else(|| self.plan_for_later(inline)),
-            false => plan.filter(|plan| self.check_inline(plan).is_ok()),
+        let plan = if has_returned && inline > 0 && self.has_inline_room(inline::MAX_RETURNED_BYTES) {
+            plan.or_else(|| self.plan_for_later(inline))
+        } else {
+            plan.filter(|plan| self.check_inline(plan).is_ok())
         };
         plan.unwrap_or(AllocationPlan {
             block_size: self.settings.block_size,

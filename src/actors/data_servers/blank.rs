@@ -42,7 +42,8 @@ impl DataServersActor {
                 .map_err(HeartbeatError::Refused)?;
         }
         let before = view.blank.get(&known.server).filter(|blank| blank.id == *id);
-        let (is_new, admitted) = (before.is_none(), before.is_some_and(|blank| blank.admitted));
+        let is_new = before.is_none();
+        let admitted = before.is_some_and(|blank| blank.admitted);
         let blank = BlankDirectory {
             id: id.clone(),
             addr: addr.clone(),
@@ -70,7 +71,8 @@ impl DataServersActor {
     /// Admits the blank directory of the DataServer whose id or address is `name`. Returns false if no such directory
     /// is waiting.
     pub(super) fn admit_blank(&mut self, name: &str, servers: &[DataServer]) -> bool {
-        let (now, lasts) = (Instant::now(), self.settings.heartbeat_timeout);
+        let now = Instant::now();
+        let lasts = self.settings.heartbeat_timeout;
         let Some(view) = &mut self.view else { return false };
         for known in servers.iter().rev() {
             if let Some(blank) = view.blank.get_mut(&known.server)

@@ -150,11 +150,13 @@ impl BlockReport {
             .iter()
             .copied()
             .filter(|block| good.binary_search(block).is_err());
-        let (mut change, digest) = (ReportChange::default(), &mut self.digest);
+        let mut change = ReportChange::default();
+        let digest = &mut self.digest;
         let mut count = |block, is_corrupt, has_come| {
-            *digest = match has_come {
-                true => digest.wrapping_add(digest_of(block, is_corrupt)),
-                false => digest.wrapping_sub(digest_of(block, is_corrupt)),
+            *digest = if has_come {
+                digest.wrapping_add(digest_of(block, is_corrupt))
+            } else {
+                digest.wrapping_sub(digest_of(block, is_corrupt))
             };
             match (is_corrupt, has_come) {
                 (false, true) => change.added += 1,

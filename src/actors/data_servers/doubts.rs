@@ -151,7 +151,8 @@ impl DataServersActor {
             return Err(HeartbeatError::Refused(Refusal::not_found(why)));
         };
         // The reports count the replicas that were discarded earlier as damaged.
-        let (replica_map, blocks) = (ReplicaMap::from(&reports), whole.0..whole.0 + 1);
+        let replica_map = ReplicaMap::from(&reports);
+        let blocks = whole.0..whole.0 + 1;
         let mut views = Views::new(replica_map.sweep(blocks.clone()), &used.run, blocks, &moved);
         let stays_readable = views.next().is_some_and(|view| {
             let good = judge(&replica_map, view, used.storage()).with(ReplicaState::Good);

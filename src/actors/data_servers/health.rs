@@ -155,7 +155,8 @@ mod tests {
 
     #[test]
     fn silence_makes_a_server_unhealthy_then_down_and_never_healthy() {
-        let (timeout, threshold) = (TIMEOUTS.heartbeat_timeout, TIMEOUTS.permanent_down_threshold);
+        let timeout = TIMEOUTS.heartbeat_timeout;
+        let threshold = TIMEOUTS.permanent_down_threshold;
         for (silence, healthy, unhealthy) in [
             (Duration::ZERO, None, None),
             (timeout - MS, None, None),

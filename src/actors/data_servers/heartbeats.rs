@@ -48,9 +48,10 @@ impl DataServersActor {
         let current = known.addr == addr
             && known.status == ServerStatus::Healthy
             && !self.status_changes.contains(&known.server);
-        Ok(match current {
-            true => RegistrationState::Current(known.server),
-            false => RegistrationState::Outdated(known.server),
+        Ok(if current {
+            RegistrationState::Current(known.server)
+        } else {
+            RegistrationState::Outdated(known.server)
         })
     }
 
@@ -146,7 +147,8 @@ impl DataServersActor {
         received: &HeartbeatReceived,
         heartbeat: &Heartbeat,
     ) -> Result<Result<Option<BlockId>, Refusal>, StorageError> {
-        let (servers, timeouts) = (self.servers()?, self.settings.timeouts());
+        let servers = self.servers()?;
+        let timeouts = self.settings.timeouts();
         let numbers_end = own_numbers_end(&self.state.read(|view| view.counters())?);
         let Some(view) = &mut self.view else {
             return Ok(Ok(ALL_OWN));

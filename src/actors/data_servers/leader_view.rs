@@ -251,7 +251,8 @@ impl LeaderView {
         });
         self.blank.remove(&server);
         let last = self.reports.entry(server).or_default();
-        let (was_in_step, is_first) = (last.report.blocks().is_some(), last.at.is_none());
+        let was_in_step = last.report.blocks().is_some();
+        let is_first = last.at.is_none();
         let (change, is_exact) = match heartbeat.report {
             // A newer heartbeat may have been stored while another thread was comparing this long list.
             Report::List { .. } if last.at > Some(heartbeat.at) => return false,

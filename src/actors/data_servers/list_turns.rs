@@ -36,7 +36,8 @@ mod tests {
 
     #[test]
     fn a_turn_ends_with_the_list_with_its_repetition_and_with_silence() {
-        let (mut turns, now) = (ListTurns::default(), Instant::now());
+        let mut turns = ListTurns::default();
+        let now = Instant::now();
         let mut ask = |server, from, now| turns.ask(ServerId(server), from, now).is_some();
         assert_eq!(
             (0..20).filter(|server| ask(*server, Some(0), now)).count(),

@@ -57,7 +57,8 @@ mod tests {
 
     #[test]
     fn changes_of_the_state_are_seen_at_once() {
-        let (state, mut numbers) = (TestState::empty(), ServerNumbers::default());
+        let state = TestState::empty();
+        let mut numbers = ServerNumbers::default();
         let reader = state.reader();
         assert_eq!(numbers.find("a", &reader).unwrap(), None);
         register(&state, "a", "host-a:1");

@@ -33,7 +33,8 @@ impl DataServersActor {
     /// Collects the blocks and free space of the live DataServers. Returns `None` if this node does not lead, or cannot
     /// read its state.
     pub(super) fn stock(&self, now: Instant) -> Option<Stock> {
-        let (view, servers) = (self.view.as_ref()?, self.servers().ok()?);
+        let view = self.view.as_ref()?;
+        let servers = self.servers().ok()?;
         let reports = servers.into_iter().map(|known| self.report_of(known, view, now));
         let alive: Vec<_> = reports
             .filter(|report| report.alive && report.reported_ms.is_some())
@@ -50,7 +51,8 @@ impl DataServersActor {
 
     fn report_of(&self, known: DataServer, view: &LeaderView, now: Instant) -> DataServerReport {
         let timeouts = self.settings.timeouts();
-        let (last, space) = (view.last_heartbeat(known.server), view.space(known.server));
+        let last = view.last_heartbeat(known.server);
+        let space = view.space(known.server);
         let report = view.report(known.server);
         let reported = view.reported(known.server);
         let held: usize = reported.map_or(0, |(all, _)| all.iter().map(|list| list.len()).sum());
@@ -126,7 +128,8 @@ impl Handler<GetDataServerReports> for DataServersActor {
 impl DataServersActor {
     /// Returns the last reports of all DataServers, or `None` if this node does not lead or cannot read its state.
     pub(super) fn reports(&self, now: Instant) -> Option<DataServerReports> {
-        let (view, servers) = (self.view.as_ref()?, self.servers().ok()?);
+        let view = self.view.as_ref()?;
+        let servers = self.servers().ok()?;
         let complete = self.is_complete(&servers, view, now);
         let mut servers = Vec::from_iter(servers.into_iter().map(|known| self.report_of(known, view, now)));
         share_devices(&mut servers);

@@ -177,7 +177,8 @@ impl Deliveries {
             let stored = self.files.store(block, replicas, content.clone()).await;
             stored.map(drop).map_err(|error| (run, error))
         }));
-        let (mut delivered, mut failed) = (Vec::new(), Vec::new());
+        let mut delivered = Vec::new();
+        let mut failed = Vec::new();
         for (waiting, stored) in undelivered.iter().zip(stored.await) {
             match stored {
                 Ok(()) => delivered.push(waiting.run.first),
@@ -284,7 +285,8 @@ impl Deliveries {
     async fn move_elsewhere(&self, run: &BlockRun) -> Result<(), StorageError> {
         let block = run.first;
         let found = self.state.read(|view| {
-            let (servers, placed) = (view.servers()?, replicas_of(view, run, block)?);
+            let servers = view.servers()?;
+            let placed = replicas_of(view, run, block)?;
             let takes_blocks = |server: &&DataServer| {
                 let is_present = server.status == ServerStatus::Healthy && server.mode == ServerMode::Normal;
                 is_present && server.own_from.is_some_and(|from| from <= block)

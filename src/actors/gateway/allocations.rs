@@ -21,10 +21,10 @@ use crate::raft_node::messages::ProposeError;
 
 /// Refuses a file size above `max`. `file` is the name to use in the error message.
 pub(super) fn check_size(size: u64, max: u64, file: &impl Display) -> Result<(), Refusal> {
-    match size <= max {
-        true => Ok(()),
-        false => Err(refusals::beyond_largest_file(size, max, file).into()),
+    if size > max {
+        return Err(refusals::beyond_largest_file(size, max, file).into());
     }
+    Ok(())
 }
 
 /// Returns the DataServers to which the client must write each new block, or its shards, for an allocation of `size`
@@ -73,7 +73,8 @@ pub(super) async fn list_allocated<T: Send + 'static>(
         let raft_node = &backend.neighbours.raft_node;
         raft_node.await_read(call).await.map_err(unknown)?;
     }
-    let (office, writer) = (backend.settings.tickets.clone(), call.requester.subject.clone());
+    let office = backend.settings.tickets.clone();
+    let writer = call.requester.subject.clone();
     let located = backend.scanner.scan(call, move |view| {
         // A retried request gets its original allocation, even if that write has ended since. In that case the tickets
         // must not allow writing.

@@ -115,9 +115,10 @@ impl Backend {
     pub fn members(&self) -> Vec<(String, String)> {
         let members = self.neighbours.members.borrow();
         let named = |node: &Node| (node.name.clone(), node.grpc_addr.clone());
-        match members.is_empty() {
-            false => members.iter().map(named).collect(),
-            true => self.settings.peers.clone(),
+        if members.is_empty() {
+            self.settings.peers.clone()
+        } else {
+            members.iter().map(named).collect()
         }
     }
 
@@ -201,9 +202,10 @@ impl Backend {
         let leader = self.leadership.current().leader;
         let leader = leader.as_ref().map(|leader| leader.node.grpc_addr.as_str());
         let status = status_of(failure, leader);
-        match is_from_old_client {
-            true => for_old_clients(status),
-            false => status,
+        if is_from_old_client {
+            for_old_clients(status)
+        } else {
+            status
         }
     }
 
@@ -273,10 +275,10 @@ impl Backend {
     /// Another node leads, or no majority confirms that this one does.
     pub async fn confirm_leadership(&self, call: &Call) -> Result<(), Failure> {
         let current = self.leadership.current();
-        match current.is_leader() {
-            true => self.neighbours.raft_node.await_read(call).await,
-            false => Err(Failure::NotLeader(current.leader)),
+        if !current.is_leader() {
+            return Err(Failure::NotLeader(current.leader));
         }
+        self.neighbours.raft_node.await_read(call).await
     }
 
     /// The cluster's id; empty while this node does not know it.

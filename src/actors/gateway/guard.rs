@@ -100,8 +100,10 @@ where
         }
         // `call` needs the service that was polled for readiness.
         let ready = self.service.clone();
-        let (mut service, backend) = (std::mem::replace(&mut self.service, ready), self.backend.clone());
-        let (deadline, address) = (request.extensions().get().copied(), Call::address_of(&request));
+        let mut service = std::mem::replace(&mut self.service, ready);
+        let backend = self.backend.clone();
+        let deadline = request.extensions().get().copied();
+        let address = Call::address_of(&request);
         Either::Right(Box::pin(async move {
             match backend.verify(rule, claim, by_policy, deadline, address).await {
                 Ok(requester) => {
@@ -197,10 +199,14 @@ fn claim_of(request: &mut Request<Body>, required: bool) -> ClaimedIdentity {
         return acts_for.map_or(ClaimedIdentity::ThisProcess, ClaimedIdentity::UserOfGateway);
     }
     let Some(Identity { role, name }) = identity else {
-        return match is_other {
-            true if is_relayed => ClaimedIdentity::OtherMachine,
-            true => ClaimedIdentity::OtherAccount,
-            false => ClaimedIdentity::Nothing,
+        return if is_other {
+            if is_relayed {
+                ClaimedIdentity::OtherMachine
+            } else {
+                ClaimedIdentity::OtherAccount
+            }
+        } else {
+            ClaimedIdentity::Nothing
         };
     };
     match role {
@@ -395,7 +401,8 @@ impl Backend {
         // Failed attempts are counted per address and key, so that one wrong token locks out no other mount on the same
         // machine. An unknown key is not counted: it has no secret to guess, and a mount whose key was deleted must be
         // told so, or it would wait and try again.
-        let (key, address) = (token.key(), address.filter(|_| secret.is_some()));
+        let key = token.key();
+        let address = address.filter(|_| secret.is_some());
         if address.is_some_and(|address| self.guesses.are_too_many_at(address, key)) {
             return Err(Failure::TooManyGuesses);
         }

@@ -206,9 +206,12 @@ async fn forward(
 /// before its heartbeats are overdue.
 fn report_disconnect(backend: &Arc<Backend>, connection: &Connection, id: &str) {
     connection.on_disconnect(|| {
-        let (backend, id, connection) = (backend.clone(), id.to_owned(), connection.id());
+        let backend = backend.clone();
+        let id = id.to_owned();
+        let connection = connection.id();
         Box::new(move || {
-            let (backend, data_server_id) = (backend.clone(), id.clone());
+            let backend = backend.clone();
+            let data_server_id = id.clone();
             tokio::spawn(async move {
                 let call = Call::internal(backend.settings.request_timeout);
                 let left = HeartbeatRequest {
@@ -252,14 +255,16 @@ async fn leave(
 /// Fails if the blocks belong to a different cluster.
 fn is_of_cluster(request: &HeartbeatRequest, cluster_id: &str) -> Result<bool, Refusal> {
     let theirs = &request.cluster_id;
-    match theirs.is_empty() || cluster_id.is_empty() {
-        true => Ok(false),
-        false if theirs == cluster_id || is_later_epoch(cluster_id, theirs) => Ok(true),
-        false => Err(Refusal::about_servers(format!(
+    if theirs.is_empty() || cluster_id.is_empty() {
+        Ok(false)
+    } else if theirs == cluster_id || is_later_epoch(cluster_id, theirs) {
+        Ok(true)
+    } else {
+        Err(Refusal::about_servers(format!(
             "the blocks of DataServer {} belong to cluster {theirs}, these MetaServers to cluster {cluster_id}: have \
              the MetaServers lost their data, or the wrong data directory?",
             request.data_server_id
-        ))),
+        )))
     }
 }
 
@@ -274,15 +279,14 @@ fn add_tickets(backend: &Backend, id: &str, response: &mut HeartbeatResponse) ->
     let keys = office.keys_for(id).into_iter();
     response.ticket_keys = keys.map(|(period, key)| TicketKey { period, key }).collect();
     let mut orders = response.commands.iter().chain(&response.deliveries);
-    let sources: HashMap<_, _> = match orders.any(|order| !order.targets.is_empty()) {
-        true => {
-            let servers = backend.scanner.state.read(|view| view.servers())?;
-            servers
-                .into_iter()
-                .map(|server| (server.addr, server.id))
-                .collect()
-        }
-        false => HashMap::new(),
+    let sources: HashMap<_, _> = if orders.any(|order| !order.targets.is_empty()) {
+        let servers = backend.scanner.state.read(|view| view.servers())?;
+        servers
+            .into_iter()
+            .map(|server| (server.addr, server.id))
+            .collect()
+    } else {
+        HashMap::new()
     };
     for order in &mut response.deliveries {
         let receiver = order.targets.first().and_then(|addr| sources.get(addr));
@@ -309,7 +313,8 @@ fn response(cluster_id: String, orders: Vec<DataServerCommand>) -> (HeartbeatRes
         cluster_id,
         ..HeartbeatResponse::default()
     };
-    let (mut for_changes, commands) = (ReportBlocksResponse::default(), &mut response.commands);
+    let mut for_changes = ReportBlocksResponse::default();
+    let commands = &mut response.commands;
     let mut command = |action: Action, block: BlockId, targets| {
         commands.push(Command {
             action: action.into(),
@@ -339,7 +344,8 @@ fn response(cluster_id: String, orders: Vec<DataServerCommand>) -> (HeartbeatRes
 
 /// Validates the id, address and zone in a heartbeat. Returns the address at which other servers can reach the sender.
 fn checked_address(request: &HeartbeatRequest, sender: Option<IpAddr>) -> Result<String, Refusal> {
-    let (id, addr) = (&request.data_server_id, &request.data_server_addr);
+    let id = &request.data_server_id;
+    let addr = &request.data_server_addr;
     if id.is_empty() || addr.is_empty() {
         return Err(Refusal::invalid_argument(
             "a heartbeat needs an id and an address",

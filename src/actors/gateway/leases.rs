@@ -179,7 +179,8 @@ impl Recaller {
         call: &Call,
         fact: impl Fn(&StateView<'_>) -> Result<bool, StorageError>,
     ) -> Result<bool, Failure> {
-        let (_waiting, began) = (call.waits.begin(Wait::Lease), Instant::now());
+        let _waiting = call.waits.begin(Wait::Lease);
+        let began = Instant::now();
         while began.elapsed() < REPEAT {
             tokio::time::sleep((began.elapsed() / 4).clamp(PAUSES.0, PAUSES.1)).await;
             if Instant::now() >= call.deadline.for_leases() {

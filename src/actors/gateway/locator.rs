@@ -276,7 +276,8 @@ impl<'v, 'e> Locator<'v, 'e> {
             .tickets
             .as_ref()
             .map_or(&[][..], |tickets| tickets.office.old_data_servers());
-        let (mut locations, mut old_locations) = (Vec::with_capacity(replicas.len()), Vec::new());
+        let mut locations = Vec::with_capacity(replicas.len());
+        let mut old_locations = Vec::new();
         for replica in &replicas {
             // After the loss of a whole site, the records of its DataServers have no address. Skip them.
             if let Some(server) = self.server(*replica)?.filter(|server| !server.addr.is_empty()) {

@@ -42,7 +42,8 @@ pub(super) async fn prepare_files(backend: &Backend, call: &Call, ops: &[ClientO
     backend.neighbours.raft_node.await_read(call).await?;
     let reader = call.reader(&backend.clock);
     let find = move |view: &StateView<'_>| {
-        let (look, mut runs) = (reader.look(view)?, Vec::new());
+        let look = reader.look(view)?;
+        let mut runs = Vec::new();
         for (target, replicas) in files {
             let demand = look.access.to(Right::Administer);
             // Skip targets that are missing or forbidden. They are refused when the command is applied.
@@ -69,7 +70,8 @@ pub(super) async fn prepare(
     let replica_map = ReplicaMap::from(&reports);
     let clock = backend.clock.clone();
     let scan = move |view: &StateView<'_>| {
-        let (mut lowered, mut placed) = (BTreeSet::new(), Vec::new());
+        let mut lowered = BTreeSet::new();
+        let mut placed = Vec::new();
         for (Piece { first, count }, replicas) in find(view)? {
             let Some(used) = view.run(first)?.filter(|used| used.run.replication > replicas) else {
                 continue;

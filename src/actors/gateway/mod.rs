@@ -131,7 +131,8 @@ impl GatewayActor {
             return;
         };
         let (stop, stopping) = watch::channel(false);
-        let (settings, neighbours) = (self.settings.clone(), self.neighbours.clone());
+        let settings = self.settings.clone();
+        let neighbours = self.neighbours.clone();
         let backend = Backend::new(settings, neighbours, self.state.clone(), stopping);
         let stopped = backend.stopped().shared();
         match server::serve(
@@ -153,9 +154,10 @@ impl GatewayActor {
 
     fn serving_status(&self) -> ServingStatus {
         let leader_known = self.neighbours.leadership.borrow().leader.is_some();
-        match self.server.is_some() && leader_known {
-            true => ServingStatus::Serving,
-            false => ServingStatus::NotServing,
+        if self.server.is_some() && leader_known {
+            ServingStatus::Serving
+        } else {
+            ServingStatus::NotServing
         }
     }
 }

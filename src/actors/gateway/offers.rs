@@ -53,10 +53,13 @@ pub(super) async fn offer_blocks(
     let Some(receiver) = reports.named(&id).filter(|receiver| receiver.runs()) else {
         return Err(Refusal::about_servers(format!("no DataServer runs with the id {id}")).into());
     };
-    let (addr, own_from) = (receiver.addr.clone(), receiver.own_from);
-    let (replica_map, office) = (ReplicaMap::from(&reports), backend.settings.tickets.clone());
+    let addr = receiver.addr.clone();
+    let own_from = receiver.own_from;
+    let replica_map = ReplicaMap::from(&reports);
+    let office = backend.settings.tickets.clone();
     let select = move |view: &StateView<'_>| {
-        let (mut wanted, mut checksums) = (Vec::new(), ChecksumReader::default());
+        let mut wanted = Vec::new();
+        let mut checksums = ChecksumReader::default();
         for number in block_ids
             .into_iter()
             .map(BlockId)
@@ -90,7 +93,8 @@ fn is_lost(view: &StateView<'_>, replica_map: &ReplicaMap, block: BlockId) -> Re
     let Some(used) = view.run_of(block)?.filter(|used| used.storage().is_stored()) else {
         return Ok(false);
     };
-    let (moved, blocks) = (view.moved_in(block, 1)?, block.0..block.0 + 1);
+    let moved = view.moved_in(block, 1)?;
+    let blocks = block.0..block.0 + 1;
     let mut views = Views::new(replica_map.sweep(blocks.clone()), &used.run, blocks, &moved);
     Ok(views.next().is_some_and(|found| {
         judge(replica_map, found, used.storage())

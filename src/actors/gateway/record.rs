@@ -152,9 +152,10 @@ impl<'s> Paths<'s> {
             return target.to_string();
         };
         self.bytes.set(self.bytes.get() + directory.len());
-        match target.path.is_root() {
-            true => directory.clone(),
-            false => format!("{directory}{}", target.path),
+        if target.path.is_root() {
+            directory.clone()
+        } else {
+            format!("{directory}{}", target.path)
         }
     }
 }

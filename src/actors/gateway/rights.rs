@@ -124,10 +124,10 @@ impl Reader {
         target: &Target,
     ) -> Result<(), ScanError> {
         let look = self.look(view)?;
-        match look.demand().is_met(view, directory, name, None)? {
-            true => Ok(()),
-            false => Err(look.demand().refusal(target).into()),
+        if !look.demand().is_met(view, directory, name, None)? {
+            return Err(look.demand().refusal(target).into());
         }
+        Ok(())
     }
 }
 

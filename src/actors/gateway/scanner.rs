@@ -233,7 +233,9 @@ impl Scanner {
 
     async fn run_large(&self, call: &Call, scan: LargeScan) -> Result<Found, Failure> {
         let _waiting = call.waits.begin(Wait::Scan);
-        let (state, slots, session) = (self.state.clone(), self.large.clone(), call.session);
+        let state = self.state.clone();
+        let slots = self.large.clone();
+        let session = call.session;
         let own = self
             .large_of_tenant
             .get(call.tenant, || Semaphore::new(LARGE_SLOTS_OF_TENANT));
@@ -283,7 +285,8 @@ fn read<T>(
         if let Some(session) = session {
             view.note_leases(session)?;
         }
-        let (result, met) = (scan(view), view.leases_met());
+        let result = scan(view);
+        let met = view.leases_met();
         // A caller without permission must not trigger a lease recall, which would disturb the mount and reveal that it
         // exists.
         let is_denied =
@@ -352,7 +355,8 @@ mod tests {
         let mut running = Vec::new();
         for (user, next) in [("anna", "anna"), ("bob", "carl")] {
             for _ in 0..LARGE_SLOTS_OF_TENANT {
-                let (scanner, end) = (scanner.clone(), end.clone());
+                let scanner = scanner.clone();
+                let end = end.clone();
                 let (begins, begun) = tokio::sync::oneshot::channel();
                 running.push(actix::spawn(async move {
                     let call = Call::of_tenant(Tenant::of(user), Duration::from_secs(60));

@@ -105,10 +105,8 @@ pub(super) fn serve(
     let file_system = FileSystemServer::new(FileService(backend.clone()));
     let operators = AdminServiceServer::new(OperatorService(backend.clone()));
     let health = HealthServer::new(HealthService::from_health_reporter(health));
-    let (contract, file_system) = (
-        Guarded::new(contract, &backend),
-        Guarded::new(file_system, &backend),
-    );
+    let contract = Guarded::new(contract, &backend);
+    let file_system = Guarded::new(file_system, &backend);
     let operators = Guarded::new(operators, &backend);
     let reports = Guarded::new(ReportsServer::new(MetaService(backend.clone())), &backend);
     let described = Guarded::new(reflection().build_v1()?, &backend);

@@ -91,7 +91,8 @@ impl Consensus for Openraft {
         lease: bool,
         timeout: Duration,
     ) -> LocalBoxFuture<'static, Result<u64, ReadIndexError>> {
-        let (raft, confirmations) = (self.raft.clone(), self.confirmations.clone());
+        let raft = self.raft.clone();
+        let confirmations = self.confirmations.clone();
         async move {
             #[cfg(feature = "planted-bugs")]
             if let Some(index) = super::planted::read_index(&raft) {

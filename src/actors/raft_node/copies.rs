@@ -95,7 +95,8 @@ impl CopyCheck {
         raft.is_initialized().await.map_err(io::Error::other)?;
         let metrics = raft.metrics().borrow_watched().clone();
         let membership = &metrics.membership_config;
-        let (me, dir) = (settings.me, settings.data_dir.join("raft"));
+        let me = settings.me;
+        let dir = settings.data_dir.join("raft");
         let former = recorded_address(&raft, metrics.id).filter(|recorded| *recorded != me.raft_addr);
 
         let others = settings.peers.iter().filter(|peer| peer.id != me.id);
@@ -144,7 +145,8 @@ impl CopyCheck {
         let Some(original) = self.original_address() else {
             return Ok(());
         };
-        let (log, began) = (LogThrottle::default(), Instant::now());
+        let log = LogThrottle::default();
+        let began = Instant::now();
         let is_alive = loop {
             match self.peers.locate(*self.raft.node_id(), original).await {
                 Probe::Answered(found) => break found.is_some(),
@@ -253,7 +255,8 @@ impl CopyCheck {
     /// just started, and its directory is unchanged since it was copied for that move. Otherwise it only logs an error,
     /// because the sender may be a clone of this node that could not reach it.
     async fn stop_if_left_behind(&self, mut moves: watch::Receiver<CheckCopyRequest>) -> io::Result<()> {
-        let (log, began) = (LogThrottle::default(), Instant::now());
+        let log = LogThrottle::default();
+        let began = Instant::now();
         while moves.changed().await.is_ok() {
             let CheckCopyRequest {
                 raft_addr, moved_at, ..
@@ -343,11 +346,10 @@ fn recorded_address(raft: &Raft, id: NodeId) -> Option<String> {
 }
 
 fn runs_at(name: &str, original: &str, copy: &str) -> String {
-    match original == copy {
-        true => format!(
-            "{name} runs at {original}, so a second one with this address in its raft.peers is a copy"
-        ),
-        false => format!("{name} runs at {original}, so the one at {copy} is a copy"),
+    if original == copy {
+        format!("{name} runs at {original}, so a second one with this address in its raft.peers is a copy")
+    } else {
+        format!("{name} runs at {original}, so the one at {copy} is a copy")
     }
 }
 

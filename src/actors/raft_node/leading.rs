@@ -61,8 +61,10 @@ impl RaftNodeActor {
     pub(super) fn write(&mut self, ctx: &mut Context<Self>) {
         while self.in_flight < ENTRIES_IN_FLIGHT {
             let now = crate::now();
-            let (planner, term) = (&mut self.planner, self.leadership.borrow().term);
-            let (format, max_file_size) = (*self.format.borrow(), self.settings.max_file_size);
+            let planner = &mut self.planner;
+            let term = self.leadership.borrow().term;
+            let format = *self.format.borrow();
+            let max_file_size = self.settings.max_file_size;
             let ms = now.saturating_duration_since(self.in_role_since).as_millis() as u64;
             let mut batch = self.queue.next_batch(now, |command| {
                 // A member of the previous release would stop at a command that is newer than the state's format.

@@ -448,9 +448,10 @@ impl Handler<HandOver> for RaftNodeActor {
     type Result = ResponseFuture<bool>;
 
     fn handle(&mut self, HandOver { within }: HandOver, _: &mut Self::Context) -> Self::Result {
-        match self.is_leader() {
-            true => self.consensus.hand_over(within, BTreeSet::new()),
-            false => Box::pin(std::future::ready(true)),
+        if self.is_leader() {
+            self.consensus.hand_over(within, BTreeSet::new())
+        } else {
+            Box::pin(std::future::ready(true))
         }
     }
 }

@@ -209,7 +209,8 @@ impl PeerService for PeerServer {
     ) -> Result<Response<pb::CheckCopyResponse>, Status> {
         let from = check(&self.identity, request.metadata().as_ref())?;
         check_address(&request.get_ref().raft_addr)?;
-        let (sender, caller) = (request.remote_addr(), request.into_inner());
+        let sender = request.remote_addr();
+        let caller = request.into_inner();
         if caller.moved_at.is_some() {
             // Ignore a notice from this same process, which arrives if the former address is an alias of the new one.
             if from == self.identity.incarnation() && caller.process != *PROCESS {

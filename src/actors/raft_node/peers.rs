@@ -335,7 +335,8 @@ impl PeerHashes for GrpcPeers {
         within: Duration,
     ) -> LocalBoxFuture<'static, Result<Hashes, String>> {
         let peers = self.clone();
-        let (name, target) = (member.name.clone(), member.incarnation);
+        let name = member.name.clone();
+        let target = member.incarnation;
         async move {
             let told = peers.state_hashes(&name, target, from, limit, within).await;
             told.map_err(|PeerError(why)| why)
@@ -370,7 +371,8 @@ impl Peers for GrpcPeers {
         deadline: Instant,
     ) -> LocalBoxFuture<'static, Result<u64, PeerError>> {
         use pb::read_index_response::Result as P;
-        let (peers, leader) = (self.clone(), leader.clone());
+        let peers = self.clone();
+        let leader = leader.clone();
         async move {
             let within = deadline.saturating_duration_since(Instant::now());
             let last = peers.reads().take();

@@ -28,7 +28,8 @@ pub async fn write(raft: &Raft, batch: &Batch) -> Option<Result<BatchOutcome, Wr
         .map(expected_outcome)
         .collect();
     let expected = expected?;
-    let (raft, batch) = (raft.clone(), batch.clone());
+    let raft = raft.clone();
+    let batch = batch.clone();
     let written = tokio::spawn(async move { raft.client_write(batch).await });
     match tokio::time::timeout(COMMIT_TIMEOUT, written).await {
         Ok(Ok(Ok(response))) => Some(Ok(response.data)),

@@ -110,9 +110,10 @@ impl Proposal {
     /// Answers with `error` after an attempt that changed nothing. The answer is `Unknown` if an earlier attempt may
     /// have changed something.
     pub fn reject(self, error: ProposeError) {
-        let answer = match self.earlier_effect_unknown {
-            true => ProposeError::Unknown(error.to_string()),
-            false => error,
+        let answer = if self.earlier_effect_unknown {
+            ProposeError::Unknown(error.to_string())
+        } else {
+            error
         };
         self.answer(Err(answer));
     }
@@ -124,9 +125,10 @@ impl Proposal {
 
     /// Records that the latest attempt to propose this command has changed nothing.
     pub fn mark_without_effect(&self) {
-        self.effect.set(match self.earlier_effect_unknown {
-            true => Effect::Unknown,
-            false => Effect::None,
+        self.effect.set(if self.earlier_effect_unknown {
+            Effect::Unknown
+        } else {
+            Effect::None
         });
     }
 

@@ -135,7 +135,8 @@ impl Queue {
         now: Instant,
         mut prepare: impl FnMut(&mut Command) -> Result<(), ProposeError>,
     ) -> Vec<Proposal> {
-        let (mut batch, mut skipped) = (Batch::default(), Vec::new());
+        let mut batch = Batch::default();
+        let mut skipped = Vec::new();
         while !batch.is_full
             && let Some(caller) = self.turns.pop_front()
         {
@@ -175,10 +176,14 @@ impl Queue {
                 batch.proposals[0].under_way = Some(under_way);
                 batch.is_full = true;
             }
-            match self.waiting.get(&caller).is_some_and(|own| !own.is_empty()) {
-                true if got_its_turn => self.turns.push_back(caller),
-                true => skipped.push(caller),
-                false => drop(self.waiting.remove(&caller)),
+            if self.waiting.get(&caller).is_some_and(|own| !own.is_empty()) {
+                if got_its_turn {
+                    self.turns.push_back(caller);
+                } else {
+                    skipped.push(caller);
+                }
+            } else {
+                drop(self.waiting.remove(&caller));
             }
         }
         skipped
@@ -248,9 +253,10 @@ impl Queue {
         let mut taken = Vec::new();
         for caller in std::mem::take(&mut self.turns) {
             for proposal in self.waiting.remove(&caller).unwrap_or_default() {
-                match matches(&proposal) {
-                    true => taken.push(proposal),
-                    false => self.add(proposal, VecDeque::push_back),
+                if matches(&proposal) {
+                    taken.push(proposal);
+                } else {
+                    self.add(proposal, VecDeque::push_back);
                 }
             }
         }

@@ -61,9 +61,10 @@ impl ReadQueue {
 
     /// Queues a read for the next confirmation of leadership.
     pub fn push(&mut self, read: WaitingRead) {
-        match read.forwarded {
-            true => self.forwarded.push(read),
-            false => self.own.push(read),
+        if read.forwarded {
+            self.forwarded.push(read);
+        } else {
+            self.own.push(read);
         }
     }
 

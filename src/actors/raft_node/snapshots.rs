@@ -67,7 +67,8 @@ enum DiskSpace {
 /// Takes snapshots until Raft stops.
 pub async fn take_snapshots(raft: Raft, log: LogStore, policy: SnapshotPolicy, mut space: SpaceWatch) {
     let is_low = |space: &SpaceStatus| space.level > Level::Enough;
-    let (mut low, mut last) = (false, None::<Instant>);
+    let mut low = false;
+    let mut last = None::<Instant>;
     let no_space = LogThrottle::default();
     loop {
         tokio::select! {
@@ -94,7 +95,8 @@ pub async fn take_snapshots(raft: Raft, log: LogStore, policy: SnapshotPolicy, m
         if !running {
             return;
         }
-        let (since, entries) = (last.map(|last| last.elapsed()), applied.saturating_sub(covered));
+        let since = last.map(|last| last.elapsed());
+        let entries = applied.saturating_sub(covered);
         let size = space.borrow().measured.state;
         if !policy.is_due(entries, since, disk_space)
             || !low && !is_worth(size, entries, log.bytes_after(covered))

@@ -311,7 +311,8 @@ pub async fn watch_space(
     loop {
         tokio::time::sleep(MEASURE_INTERVAL).await;
         let before = space.borrow().clone();
-        let (space_monitor, last) = (space_monitor.clone(), before.clone());
+        let space_monitor = space_monitor.clone();
+        let last = before.clone();
         let measured = match tokio::task::spawn_blocking(move || space_monitor.measure(Some(&last))).await {
             Ok(measured) => measured,
             Err(error) => Err(std::io::Error::other(error)),

@@ -681,7 +681,8 @@ async fn reads_that_arrive_during_a_round_share_the_next_one() {
     let mut fixture = leading().await;
     let first = fixture.read(LONG);
     let round = fixture.rounds.recv().await.unwrap();
-    let (second, third) = (fixture.read(LONG), fixture.read(LONG));
+    let second = fixture.read(LONG);
+    let third = fixture.read(LONG);
     fixture.node.send(GetStatus).await.unwrap();
     assert!(
         fixture.rounds.try_recv().is_err(),

@@ -422,7 +422,8 @@ mod tests {
             } in writes.clone()
             {
                 let lease = lease.unwrap_or_else(|| self.etcd[&key].lease);
-                let (value, mod_revision) = (value.into_bytes(), self.revision);
+                let value = value.into_bytes();
+                let mod_revision = self.revision;
                 self.etcd.insert(
                     key.clone(),
                     Key {

@@ -102,13 +102,12 @@ pub fn data_server_addr(value: &[u8]) -> Result<String, BadAddress> {
     let text = std::str::from_utf8(value)
         .map_err(|_| BadAddress::Unreadable)?
         .trim();
-    let addr = match text.starts_with('{') {
-        true => {
-            serde_json::from_str::<Record>(text)
-                .map_err(|_| BadAddress::Unreadable)?
-                .addr
-        }
-        false => text.to_owned(),
+    let addr = if text.starts_with('{') {
+        serde_json::from_str::<Record>(text)
+            .map_err(|_| BadAddress::Unreadable)?
+            .addr
+    } else {
+        text.to_owned()
     };
     HostPort::parse(&addr)?;
     Ok(addr)

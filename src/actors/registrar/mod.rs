@@ -128,9 +128,11 @@ impl Actor for Registrar {
             return;
         }
         let this = ctx.address().downgrade();
-        let (settings, desired) = (&self.settings, &self.desired);
+        let settings = &self.settings;
+        let desired = &self.desired;
         let ready = std::mem::replace(&mut self.ready, Box::pin(std::future::ready(())));
-        let (registration, mut registered) = (settings.clone(), desired.subscribe());
+        let registration = settings.clone();
+        let mut registered = desired.subscribe();
         let registrar = this.clone();
         actix::spawn(async move {
             let is_ready = tokio::select! {

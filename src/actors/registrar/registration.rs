@@ -99,9 +99,10 @@ impl Registration {
             has_old_clients,
             ..
         } = self.settings.clone();
-        let (addr, new_addr) = match has_old_clients {
-            true => (address_for_old_clients(&grpc_addr), Some(grpc_addr)),
-            false => (grpc_addr, None),
+        let (addr, new_addr) = if has_old_clients {
+            (address_for_old_clients(&grpc_addr), Some(grpc_addr))
+        } else {
+            (grpc_addr, None)
         };
         let record = NodeRecord {
             addr,

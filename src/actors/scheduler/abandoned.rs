@@ -51,7 +51,8 @@ async fn check(sources: PassSources, planned_ms: i64, cancel: Cancel) -> Result<
     let checked = tokio::task::spawn_blocking(move || {
         let epoch_from = BlockId(sources.state.read(|view| view.counters())?.epoch_from);
         let mut due = DueGarbage::new(&replica_map, planned_ms, epoch_from, MAX_REMOVALS);
-        let (mut reader, mut next) = (SliceReader::new(&sources.state, &cancel), Some(FIRST_BLOCK));
+        let mut reader = SliceReader::new(&sources.state, &cancel);
+        let mut next = Some(FIRST_BLOCK);
         while let Some(from) = next {
             let records = reader.read(|view| view.garbage_from(from, SLICE.records))?;
             records.iter().for_each(|garbage| due.check(garbage));
@@ -73,7 +74,9 @@ impl SchedulerActor {
         if running.is_some() || records == 0 || !has_rested(*ended, pause, TIME_SHARE) {
             return;
         }
-        let (term, planned_ms, began) = (self.leadership.term, self.gc.planned_ms, Instant::now());
+        let term = self.leadership.term;
+        let planned_ms = self.gc.planned_ms;
+        let began = Instant::now();
         let (running, cancel) = RunningPass::new(term);
         self.abandoned.running = Some(running);
         let found = check(self.pass_sources(), planned_ms, cancel).into_actor(self);

@@ -64,9 +64,10 @@ impl FreeSpace {
         away.retain(|report| !self.lost_since.get(&report.server).is_some_and(is_given_up));
 
         let of_present = shortage(&present, min_free);
-        let share = match away.iter().copied().all(has_known_space) {
-            true => of_present.min(shortage(&[&present[..], &away].concat(), min_free)),
-            false => 0.0,
+        let share = if away.iter().copied().all(has_known_space) {
+            of_present.min(shortage(&[&present[..], &away].concat(), min_free))
+        } else {
+            0.0
         };
         let was_waiting = std::mem::replace(&mut self.is_waiting, of_present > 0.0 && share == 0.0);
         if self.is_waiting && !was_waiting {

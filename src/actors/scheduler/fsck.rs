@@ -173,7 +173,8 @@ async fn run_pass(
         Ok(reports) => reports,
         Err(error) => return (ledger, Err(error)),
     };
-    let (generation, complete) = (reports.generation, reports.complete);
+    let generation = reports.generation;
+    let complete = reports.complete;
     let replica_map = ReplicaMap::from(&reports);
     input.balances &= complete;
     let pass = tokio::task::spawn_blocking(move || {
@@ -202,7 +203,8 @@ fn compare(
     input: &PassInput,
     cancel: &Cancel,
 ) -> Result<FsckResult, PassError> {
-    let (begun, records) = (Instant::now(), state.changed_blocks(ledger.seen_records()));
+    let begun = Instant::now();
+    let records = state.changed_blocks(ledger.seen_records());
     let counters = state.read(|view| view.counters())?;
     let settings = FsckSettings {
         epoch_from: BlockId(counters.epoch_from),
@@ -226,8 +228,10 @@ fn compare(
     plan.fit_conversions(replica_map);
     let mut abandoned = ledger.open_writes.end_pass(input.write_lease, begun);
     abandoned.truncate(MAX_ABANDONED);
-    let (finished, counts) = (Instant::now(), plan.counts);
-    let (took, mut balanced) = (finished - begun, None);
+    let finished = Instant::now();
+    let counts = plan.counts;
+    let took = finished - begun;
+    let mut balanced = None;
     // Search for replicas to rebalance only if no repairs are pending, so that the search never delays a repair.
     if input.balances && is_current && plan.copies.is_empty() {
         ledger.balance(replica_map, &mut plan, MAX_RELOCATIONS, read)?;
@@ -341,7 +345,8 @@ impl SchedulerActor {
             (self.fsck.servers, self.fsck.erasure) = (servers, found.erasure);
         }
         self.fsck.relocations.clone_from(&found.plan.relocations);
-        let (repair, proposer) = (self.neighbours.repair.clone(), self.proposer.clone());
+        let repair = self.neighbours.repair.clone();
+        let proposer = self.proposer.clone();
         let carried_out = async move {
             let FsckPlan {
                 copies,
@@ -402,7 +407,8 @@ impl SchedulerActor {
 
     /// Logs when balancing begins, and when it ends.
     fn log_balance(&self, found: &FsckResult) {
-        let (before, now) = (self.fsck.relocations.len(), found.plan.relocations.len());
+        let before = self.fsck.relocations.len();
+        let now = found.plan.relocations.len();
         match (before, now) {
             (0, 1..) => log::info!("balance: replicas move to other DataServers, {now} of them first"),
             (1.., 0) => log::info!("balance: no more replicas move"),
@@ -423,7 +429,8 @@ impl SchedulerActor {
             open_writes,
             coding: _,
         } = found.plan.counts;
-        let (copies, moves) = (found.plan.copies.len(), found.plan.moves.len());
+        let copies = found.plan.copies.len();
+        let moves = found.plan.moves.len();
         let surplus = found.plan.surplus.len();
         log::debug!(
             "fsck: {blocks} blocks in {} ms; {under_replicated} have too few replicas, {unrepairable} have none, \
@@ -441,7 +448,8 @@ impl SchedulerActor {
         let new = match &self.fsck.logged {
             None => kinds(&found.plan.counts).iter().any(|&count| count > 0),
             Some((logged, at)) => {
-                let (logged, found) = (kinds(logged), kinds(&found.plan.counts));
+                let logged = kinds(logged);
+                let found = kinds(&found.plan.counts);
                 let other_kind = logged.iter().zip(&found).any(|(a, b)| (*a > 0) != (*b > 0));
                 other_kind || (logged != found && at.elapsed() >= self.settings.fsck_interval)
             }
@@ -491,7 +499,9 @@ mod tests {
             relocations: Relocations::new(),
             balances: false,
         };
-        let (state, mut fsck, cancel) = (TestState::empty(), FsckState::default(), Cancel::default());
+        let state = TestState::empty();
+        let mut fsck = FsckState::default();
+        let cancel = Cancel::default();
         compare(
             &state.reader(),
             &Clock::default(),

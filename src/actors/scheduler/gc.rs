@@ -152,10 +152,8 @@ fn compare(
         instant: Instant::now(),
         unix_ms: clock.unix_ms(),
     };
-    let (records, counters) = (
-        state.changed_blocks(collector.seen_records()),
-        state.read(|view| view.counters())?,
-    );
+    let records = state.changed_blocks(collector.seen_records());
+    let counters = state.read(|view| view.counters())?;
     let settings = GcSettings {
         epoch_from: BlockId(counters.epoch_from),
         ..settings
@@ -285,7 +283,8 @@ impl SchedulerActor {
 
     fn carry_out_gc(&mut self, found: GcResult, cancel: Cancel, ctx: &mut Context<Self>) {
         let term = self.leadership.term;
-        let (remove, proposer) = (self.neighbours.remove.clone(), self.proposer.clone());
+        let remove = self.neighbours.remove.clone();
+        let proposer = self.proposer.clone();
         let skip = self.numbers_to_skip(&found.reports);
         let carried_out = async move {
             let skipped = match skip {

@@ -61,7 +61,8 @@ fn oldest(state: &StateReader, shortage: Shortage, share: f64) -> Result<Vec<Exp
     let Some((heavy, weight)) = sums.heavy() else {
         return Ok(Vec::new());
     };
-    let (mut entries, mut missing) = (Vec::new(), ((weight as f64 * share) as u64).max(1));
+    let mut entries = Vec::new();
+    let mut missing = ((weight as f64 * share) as u64).max(1);
     search(state, shortage, |found| {
         let is_heavy = found
             .owner

@@ -122,7 +122,8 @@ impl Handler<LeaseCheckDue> for SchedulerActor {
             Err(error) => return log::error!("the leases cannot be read: {error}"),
         };
         // Read the clock after the state, so that a recall never appears older than it is.
-        let (own, now) = (&mut self.leases, Instant::now());
+        let own = &mut self.leases;
+        let now = Instant::now();
         own.clock += (now - own.checked.replace(now).unwrap_or(now)).min(LONGEST_INTERVAL);
         let silence = |session| own.clock - own.renewed.get(&SessionId(session)).copied().unwrap_or_default();
         for due in own.watchdog.check(own.clock, &standing, silence) {

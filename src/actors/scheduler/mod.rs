@@ -245,7 +245,8 @@ impl Handler<LeadershipChanged> for SchedulerActor {
     /// Resets the state of the upkeep. A new leader immediately resumes freeing expired history where the previous
     /// leader stopped.
     fn handle(&mut self, change: LeadershipChanged, ctx: &mut Context<Self>) {
-        let (led, term) = (self.leadership.is_leader(), self.leadership.term);
+        let led = self.leadership.is_leader();
+        let term = self.leadership.term;
         if !self.leadership.accept(change) {
             return;
         }

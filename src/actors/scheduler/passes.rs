@@ -236,9 +236,9 @@ impl<'p> SliceReader<'p> {
             std::thread::sleep(worked.min(MAX_PAUSE));
             self.since = Instant::now();
         }
-        match self.cancel.is_cancelled() {
-            true => Err(PassError::Cancelled),
-            false => Ok(self.state.read(read)?),
+        if self.cancel.is_cancelled() {
+            return Err(PassError::Cancelled);
         }
+        Ok(self.state.read(read)?)
     }
 }

@@ -179,16 +179,18 @@ impl SchedulerActor {
 
     fn expired(&self, view: &StateView<'_>) -> Result<Option<Expired>, StorageError> {
         let by_age = horizon_for(view, view.counters()?.served_ms, self.keep_ms())?;
-        let share = match self.past_is_too_large(view)? {
-            true => self.reclaiming.share_for_space.max(SHARE_FOR_STATE),
-            false => self.reclaiming.share_for_space,
+        let share = if self.past_is_too_large(view)? {
+            self.reclaiming.share_for_space.max(SHARE_FOR_STATE)
+        } else {
+            self.reclaiming.share_for_space
         };
         let by_space = horizon_for_share(view, share)?;
         let until = by_age.max(by_space);
         let due = is_due(view, until)?;
-        let shortage = match self.reclaiming.share_for_space > 0.0 {
-            true => Shortage::Blocks,
-            false => Shortage::Records,
+        let shortage = if self.reclaiming.share_for_space > 0.0 {
+            Shortage::Blocks
+        } else {
+            Shortage::Records
         };
         let counters = view.counters()?;
         let is_short = by_space > by_age && counters.quotas;

@@ -66,12 +66,15 @@ impl SessionsState {
 
     /// Returns the sessions to end or clean up, and the stamp up to which forwards may be removed.
     fn plan(&mut self, sessions: &[Session], last_stamp: Stamp) -> (Vec<SessionId>, Stamp) {
-        let (mut ended, mut through, mut before) = (Vec::new(), last_stamp, std::mem::take(&mut self.heard));
+        let mut ended = Vec::new();
+        let mut through = last_stamp;
+        let mut before = std::mem::take(&mut self.heard);
         for session in sessions {
             let heard = before.remove(&session.id).unwrap_or_default();
-            match session.has_ended || heard.silence >= SILENCE {
-                true => ended.push(session.id),
-                false => through = through.min(heard.acknowledged),
+            if session.has_ended || heard.silence >= SILENCE {
+                ended.push(session.id);
+            } else {
+                through = through.min(heard.acknowledged);
             }
             self.heard.insert(session.id, heard);
         }
@@ -186,14 +189,16 @@ mod tests {
 
     #[test]
     fn forwards_wait_for_each_session_until_it_ends_or_they_are_overdue() {
-        let (mut state, minute) = (SessionsState::default(), Duration::from_secs(60));
+        let mut state = SessionsState::default();
+        let minute = Duration::from_secs(60);
         let sessions = [session(1, false), session(2, false), session(3, true)];
         assert_eq!(state.plan(&[], Stamp(9)), (vec![], Stamp(9)));
         assert_eq!(state.plan(&sessions, Stamp(9)), (vec![SessionId(3)], Stamp(0)));
         // The first session is renewed, but acknowledges nothing new. The second session is silent.
         let mut after_minute = |stamp| {
             state.poll(minute, Stamp(stamp));
-            let (silence, acknowledged) = (Duration::ZERO, Stamp(5));
+            let silence = Duration::ZERO;
+            let acknowledged = Stamp(5);
             state.heard.insert(
                 SessionId(1),
                 Heard {

@@ -134,7 +134,8 @@ fn next_files(
     };
     let next = match cursor {
         Cursor::Present(after) => {
-            let (after, mut last) = (Vec::from_iter(after.names()), CleanPath::root());
+            let after = Vec::from_iter(after.names());
+            let mut last = CleanPath::root();
             let has_ended =
                 view.for_each_file_after(InodeId::ROOT, &CleanPath::root(), &after, &mut |path, file| {
                     step.add(file)?;

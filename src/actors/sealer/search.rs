@@ -50,7 +50,9 @@ pub(super) fn search(
     blocks: &mut Range<u64>,
 ) -> Result<Found, StorageError> {
     let mut locator = Locator::new(view).with_tickets(tickets, &[Operation::Read]);
-    let (mut found, mut checksums, mut work) = (Found::default(), ChecksumReader::default(), 0);
+    let mut found = Found::default();
+    let mut checksums = ChecksumReader::default();
+    let mut work = 0;
     while !blocks.is_empty() && work < WORK {
         let block = BlockId(blocks.start);
         if checksums.of(view, block)?.is_some() {

@@ -194,7 +194,8 @@ async fn applying_entries_answers_every_command_and_updates_the_applied_index() 
 
 #[actix::test]
 async fn an_installed_snapshot_replaces_the_whole_state() {
-    let (one, other) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let one = TempDir::new().unwrap();
+    let other = TempDir::new().unwrap();
     let (source, ..) = start(one.path());
     apply(&source, entry(0, &["/new"])).await;
     let snapshot = source.send(BuildSnapshot).await.unwrap().unwrap();

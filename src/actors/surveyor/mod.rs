@@ -119,7 +119,8 @@ impl Handler<GetTolerance> for SurveyorActor {
         GetTolerance { afresh, within }: GetTolerance,
         _: &mut Context<Self>,
     ) -> Self::Result {
-        let (asked, reports) = (Instant::now(), self.neighbours.reports.clone());
+        let asked = Instant::now();
+        let reports = self.neighbours.reports.clone();
         let reports = async move { reports.send(GetDataServerReports).await.unwrap_or_default() };
         Box::pin(reports.into_actor(self).then(move |reports, actor, ctx| {
             let layout = layout_of(&reports);
@@ -134,16 +135,20 @@ impl Handler<GetTolerance> for SurveyorActor {
                     .filter(&counts)
                     .is_some_and(is_recent)
             {
-                match actor.is_running {
-                    true => actor.awaited_until = afresh.then_some(asked + within).max(actor.awaited_until),
-                    false => actor.begin(ctx),
+                if actor.is_running {
+                    actor.awaited_until = afresh.then_some(asked + within).max(actor.awaited_until);
+                } else {
+                    actor.begin(ctx);
                 }
             }
-            let (neighbours, mut last) = (actor.neighbours.clone(), actor.last.subscribe());
+            let neighbours = actor.neighbours.clone();
+            let mut last = actor.last.subscribe();
             let condition = actor.conditions.all(crate::now());
             let backup = actor.backup();
             let answer = async move {
-                reports.complete.then_some(())?;
+                if !reports.complete {
+                    return None;
+                }
                 let site = neighbours.site(&reports, within, condition, backup).await?;
                 let surveyed = last.wait_for(|last| last.as_ref().filter(&counts).is_some_and(is_recent));
                 drop(timeout_at((asked + within).into(), surveyed).await);
@@ -211,11 +216,10 @@ impl SurveyorNeighbours {
         condition: Condition,
         backup: Backup,
     ) -> Option<Site> {
-        let (until, status) = (
-            Instant::now() + within,
-            self.status.clone().send(GetStatus).await.ok()?,
-        );
-        let (raft, shortage) = (status.raft, status.space.shortage());
+        let until = Instant::now() + within;
+        let status = self.status.clone().send(GetStatus).await.ok()?;
+        let raft = status.raft;
+        let shortage = status.space.shortage();
         let defect_of = async |member: &MemberStatus| {
             if member.incarnation == raft.incarnation {
                 return shortage.as_ref().map(|_| Defect::Full);

@@ -50,7 +50,9 @@ pub(super) enum Cursor {
 /// Surveys all files. Returns `None` if this node stops leading, if the set of running DataServers changes meanwhile,
 /// or if the state cannot be read.
 pub(super) async fn survey(state: StateReader, registry: Recipient<GetDataServerReports>) -> Option<Survey> {
-    let (begun, mut files, mut first_layout) = (Instant::now(), Exposure::default(), None);
+    let begun = Instant::now();
+    let mut files = Exposure::default();
+    let mut first_layout = None;
     let mut after = Cursor::Present(CleanPath::root());
     loop {
         let reports = registry.clone().send(GetDataServerReports).await.ok()?;
@@ -58,7 +60,9 @@ pub(super) async fn survey(state: StateReader, registry: Recipient<GetDataServer
         if !reports.complete || *first_layout.get_or_insert_with(|| layout.clone()) != layout {
             return None;
         }
-        let (state, replica_map, page_begun) = (state.clone(), ReplicaMap::from(&reports), Instant::now());
+        let state = state.clone();
+        let replica_map = ReplicaMap::from(&reports);
+        let page_begun = Instant::now();
         let read = move || state.read(|view| page(view, &replica_map, after, Instant::now() + PAGE));
         let read = tokio::task::spawn_blocking(read).await.ok()?;
         let (found, next) = read
@@ -99,7 +103,8 @@ pub(super) fn page(
     };
     let next = match after {
         Cursor::Present(after) => {
-            let (after, mut next) = (Vec::from_iter(after.names()), None);
+            let after = Vec::from_iter(after.names());
+            let mut next = None;
             view.for_each_file_after(InodeId::ROOT, &CleanPath::root(), &after, &mut |path, file| {
                 next = (Instant::now() >= until).then(|| Cursor::Present(path.clone()));
                 add(file).map(|()| next.is_none())

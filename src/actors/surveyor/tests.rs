@@ -19,7 +19,8 @@ use crate::testing::{
 
 /// Three files with a replica on each DataServer. Only a snapshot has the third.
 fn stored() -> (TestState, DataServerReports) {
-    let (state, mut reports) = (TestState::empty(), DataServerReports::default());
+    let state = TestState::empty();
+    let mut reports = DataServerReports::default();
     reports.complete = true;
     for server in 1..=3 {
         state.apply(register_data_server(server)).unwrap();
@@ -45,11 +46,15 @@ fn stored() -> (TestState, DataServerReports) {
 #[actix::test]
 async fn each_answer_is_about_the_servers_that_run_now() {
     let (state, reports) = stored();
-    let (reports, silent) = (Rc::new(RefCell::new(reports)), Rc::new(Cell::new(0)));
-    let (reported, is_silent) = (reports.clone(), silent.clone());
+    let reports = Rc::new(RefCell::new(reports));
+    let silent = Rc::new(Cell::new(0));
+    let reported = reports.clone();
+    let is_silent = silent.clone();
     let registry = Probe::new(move |_: &GetDataServerReports| reported.borrow().clone());
-    let (free, matched) = (Rc::new(Cell::new(1000)), Rc::new(Cell::new(7)));
-    let (own_free, last_matched) = (free.clone(), matched.clone());
+    let free = Rc::new(Cell::new(1000));
+    let matched = Rc::new(Cell::new(7));
+    let own_free = free.clone();
+    let last_matched = matched.clone();
     let raft_node = Probe::new(move |_: &GetStatus| -> NodeStatus {
         let mut status = node_status((1..=3).map(member).collect());
         status.space = minfs_state::space::SpaceStatus::with(own_free.get(), 100);
@@ -203,7 +208,8 @@ fn pages_without_time_count_each_file_once() {
         .servers
         .iter_mut()
         .for_each(|report| report.has_left = true);
-    let (mut next, mut files) = (Some(Cursor::Present(CleanPath::root())), Exposure::default());
+    let mut next = Some(Cursor::Present(CleanPath::root()));
+    let mut files = Exposure::default();
     while let Some(after) = next {
         let read = state
             .reader()

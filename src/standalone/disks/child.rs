@@ -145,7 +145,8 @@ fn test_disk(path: &Path) {
 /// Tests the disk regularly until the returned sender is dropped. A start with a large state can take any amount of
 /// time, so the parent needs these heartbeats to tell a slow start from a hung disk.
 fn keep_testing(path: &Path) -> io::Result<std::sync::mpsc::Sender<()>> {
-    let ((testing, ended), path) = (std::sync::mpsc::channel(), path.to_owned());
+    let (testing, ended) = std::sync::mpsc::channel();
+    let path = path.to_owned();
     std::thread::Builder::new().spawn(move || {
         while ended.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
             test_disk(&path);
@@ -197,7 +198,8 @@ fn give_up_ports() {
 
 /// Renames `meta/` to `meta.former/`, and deletes any previous `meta.former/`.
 pub(super) fn set_meta_aside(dir: &Path) -> io::Result<()> {
-    let (meta, former) = (dir.join("meta"), dir.join(FORMER_META));
+    let meta = dir.join("meta");
+    let former = dir.join(FORMER_META);
     if meta.try_exists()? {
         if former.try_exists()? {
             fs::remove_dir_all(&former)?;
@@ -269,7 +271,8 @@ async fn prepare(dir: &Directory, order: &DiskAssignment, disk: &Disk) -> Result
         .port
         .filter(|port| *port == 0 || label.set.disks[0] == *disk);
     if recovers {
-        let (meta, tls) = (settings.data_dir.clone(), Tls::open(&settings.security())?);
+        let meta = settings.data_dir.clone();
+        let tls = Tls::open(&settings.security())?;
         let recover = async move { Remains::open(&meta, &tls).await?.recover().await };
         let recovered = std::thread::spawn(move || actix_rt::System::new().block_on(recover));
         match spawn_blocking(|| recovered.join()).await? {
@@ -291,7 +294,8 @@ async fn run(
 ) -> Result<()> {
     // Test the disk before taking the lock and the ports, which a hung process could not release.
     test_disk(path);
-    let (testing, mut orders) = (keep_testing(path)?, orders());
+    let testing = keep_testing(path)?;
+    let mut orders = orders();
     let order = orders
         .recv()
         .await
@@ -302,7 +306,8 @@ async fn run(
                 .into(),
         );
     }
-    let (set, dir) = (&order.label.set, Directory::lock(path, encryption)?);
+    let set = &order.label.set;
+    let dir = Directory::lock(path, encryption)?;
     let disk = set.disk(order.label.own).ok_or("the order lacks this disk")?;
     let settings = prepare(&dir, &order, disk).await?;
     let _reserved = ports::reserve_for_servers(&disk.grpc_addr)?;
@@ -329,7 +334,8 @@ async fn run(
     of_blocks.zone.clone_from(&order.zone);
     let mut data_server = DataServer::start_beside(of_blocks, settings.owner, siblings.subscribe()).await?;
     Reserve::of(&dir.path).refill()?;
-    let (watch, store) = (Watch::begin(&dir.path), data_server.store().clone());
+    let watch = Watch::begin(&dir.path);
+    let store = data_server.store().clone();
     drop(testing);
     is_ready.store(true, Ordering::SeqCst);
     tell(&Event::Ready {
@@ -435,9 +441,8 @@ async fn raise(
         .progress
         .unwrap_or_default()
         .coded_bytes;
-    let (lowest, shortage) = (order.label.set.replication, |replicas| {
-        Shortage::of_all(&upkeep, replicas, coded)
-    });
+    let lowest = order.label.set.replication;
+    let shortage = |replicas| Shortage::of_all(&upkeep, replicas, coded);
     if let Some(fits) = (lowest + 1..=order.replication).rfind(|replicas| shortage(*replicas).is_none()) {
         set_factors(parts, lowest..fits).await?;
     }
@@ -456,9 +461,11 @@ async fn raise(
 
 /// Raises every block run whose replication factor is in the range `factors` to the factor `factors.end`.
 async fn set_factors((state, proposer): &(StateReader, Proposer), factors: Range<u32>) -> Result<()> {
-    let (replicas, mut next) = (factors.end, BlockId(0));
+    let replicas = factors.end;
+    let mut next = BlockId(0);
     loop {
-        let (state, factors) = (state.clone(), factors.clone());
+        let state = state.clone();
+        let factors = factors.clone();
         let runs = spawn_blocking(move || state.read(|view| runs_with(view, &factors, next))).await??;
         // Stop only after a scan of all block runs finds nothing. A concurrent in-place write can pass the old
         // replication factor on to new block runs that lie before `next`.

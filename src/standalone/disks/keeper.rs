@@ -60,7 +60,8 @@ pub(super) async fn keep(shared: Shared, at: usize, owner: Option<Owner>) {
         failures: 0,
         is_down: false,
     };
-    let (mut ports, mut has_refilled) = (JoinSet::new(), false);
+    let mut ports = JoinSet::new();
+    let mut has_refilled = false;
     let mut delay = keeper.shared.borrow().slots[at].delay;
     // If the disk is already marked as down here, the startup check has found that it hangs.
     let mut hangs = matches!(keeper.shared.borrow().slots[at].status, Status::Down { .. });
@@ -161,7 +162,8 @@ impl DiskSupervisor {
     /// Inspects the directory, and returns `Ok` once its child process may start. An error explains why the disk cannot
     /// be used.
     async fn admit(&mut self) -> Result<()> {
-        let (path, encryption) = (self.path.clone(), self.shared.borrow().encryption.clone());
+        let path = self.path.clone();
+        let encryption = self.shared.borrow().encryption.clone();
         let is_running = |slot: &&Slot| matches!(slot.status, Status::Running { .. });
         let other = self
             .shared
@@ -189,7 +191,8 @@ impl DiskSupervisor {
             }
         };
         let found = found.map_err(|why| with_advice(&self.path, &why.to_string()))?;
-        let (disk, mut changes) = (self.disk(), self.shared.subscribe());
+        let disk = self.disk();
+        let mut changes = self.shared.subscribe();
         // While a known disk is missing, an unknown empty directory could be that disk's mount point under a new name.
         // So do not use it automatically.
         let may_lack_disk =
@@ -292,9 +295,13 @@ impl DiskSupervisor {
         let (Some(mut orders), Some(events)) = (child.stdin.take(), child.stdout.take()) else {
             return Err("the process has no pipes".into());
         };
-        let (mut events, mut changes) = (BufReader::new(events).lines(), self.shared.subscribe());
-        let (begun, mut sent, mut silent_at) = (Instant::now(), None, Instant::now() + HANGS_AFTER);
-        let (mut ports, zone) = (JoinSet::new(), self.order(preparation)?.zone);
+        let mut events = BufReader::new(events).lines();
+        let mut changes = self.shared.subscribe();
+        let begun = Instant::now();
+        let mut sent = None;
+        let mut silent_at = Instant::now() + HANGS_AFTER;
+        let mut ports = JoinSet::new();
+        let zone = self.order(preparation)?.zone;
         let ended = loop {
             let order = self.order(preparation)?;
             if sent.replace(order.label.set.generation) != Some(order.label.set.generation) {

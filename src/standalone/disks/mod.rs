@@ -226,9 +226,11 @@ impl State {
     /// line.
     fn warn(&self) {
         for slot in &self.slots {
-            let (first, own) = (&self.first_on_device(slot).path, &slot.path);
+            let first = &self.first_on_device(slot).path;
+            let own = &slot.path;
             if first != own {
-                let (first, own) = (first.display(), own.display());
+                let first = first.display();
+                let own = own.display();
                 say(&format!(
                     "warning: {first} and {own} are on one device, and count as one disk: they would be lost together"
                 ));
@@ -324,7 +326,8 @@ pub(super) async fn serve(
     home.unlock();
     drop(std::mem::take(&mut settings.at_rest));
     state.warn();
-    let (shared, mut keepers) = (Shared::new(state), JoinSet::new());
+    let shared = Shared::new(state);
+    let mut keepers = JoinSet::new();
     let absent = Vec::from_iter(shared.borrow().absent().cloned());
     let _stand_ins = Vec::from_iter(
         absent

@@ -64,14 +64,12 @@ enum SeatChange {
 pub(super) async fn until_ready(shared: &Shared) -> Result<()> {
     let mut last = (String::new(), Instant::now());
     while let Err(lacks) = step(shared).await {
-        let (lacks, is_starting) = (
-            lacks.to_string(),
-            shared
-                .borrow()
-                .slots
-                .iter()
-                .any(|slot| slot.status == Status::Starting),
-        );
+        let lacks = lacks.to_string();
+        let is_starting = shared
+            .borrow()
+            .slots
+            .iter()
+            .any(|slot| slot.status == Status::Starting);
         if is_starting || lacks != last.0 && shared.borrow().has_leader {
             last = (lacks, Instant::now());
         } else if last.1.elapsed() > PATIENCE {
@@ -108,7 +106,8 @@ pub(super) async fn keep(shared: &Shared) -> Box<dyn Error + Send + Sync> {
             }
             Ok(()) => INTERVAL.1,
         };
-        let (has_leader, why) = (shared.borrow().has_leader, why_no_leader(&shared.borrow()));
+        let has_leader = shared.borrow().has_leader;
+        let why = why_no_leader(&shared.borrow());
         if has_leader {
             served = Instant::now() + pause;
             shared.borrow().note(NO_MAJORITY, None);
@@ -217,7 +216,9 @@ async fn step(shared: &Shared) -> Result<()> {
     set_leader(upkeep.is_some());
     let (leader, upkeep) = leader.zip(upkeep).ok_or("the MetaServers have no leader")?;
 
-    let (mut lacks, mut blank, mut drained) = (None, Vec::new(), Vec::new());
+    let mut lacks = None;
+    let mut blank = Vec::new();
+    let mut drained = Vec::new();
     let change = {
         let state = shared.borrow();
         for (at, slot) in state.slots.iter().enumerate() {

@@ -276,13 +276,14 @@ impl Label {
         for (name, content) in files {
             let is_edited =
                 |before: &Label| name == CONFIG && matches!(before.edited_config(dir, files), Ok(Some(_)));
-            let is_due = match read(dir, name)?.as_ref() == Some(content) {
+            let is_due = if read(dir, name)?.as_ref() == Some(content) {
                 // The content is right, but if its hash is new, an editor wrote it and may not have flushed it. Write
                 // it again durably.
-                true => before
+                before
                     .as_ref()
-                    .is_some_and(|it| it.set.digests.get(name) != self.set.digests.get(name)),
-                false => !before.as_ref().is_some_and(is_edited),
+                    .is_some_and(|it| it.set.digests.get(name) != self.set.digests.get(name))
+            } else {
+                !before.as_ref().is_some_and(is_edited)
             };
             if is_due {
                 let path = dir.join(name);

@@ -61,7 +61,8 @@ async fn hold(port: u16, shared: Option<Shared>, owner: Option<Owner>) {
             Err(_) => sleep(PAUSE).await,
         }
     };
-    let (mut of_owner, mut of_others) = (JoinSet::new(), JoinSet::new());
+    let mut of_owner = JoinSet::new();
+    let mut of_others = JoinSet::new();
     loop {
         let Ok((client, _)) = listener.accept().await else {
             sleep(PAUSE).await;

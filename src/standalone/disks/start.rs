@@ -75,7 +75,8 @@ impl ProbedDirectory {
         }
         let until = Instant::now() + UNLOCKED_WITHIN;
         loop {
-            let (dir, encryption) = (path.clone(), encryption.clone());
+            let dir = path.clone();
+            let encryption = encryption.clone();
             let look = spawn_blocking(move || {
                 let found = DirectoryKind::at(&dir, &encryption);
                 let lock = matches!(found, Ok(DirectoryKind::Disk(_) | DirectoryKind::Single))
@@ -148,7 +149,8 @@ pub(super) async fn open(
         .iter()
         .for_each(|warning| say(&format!("warning: {warning}")));
     let credentials = Credentials::of(environment, &home.path)?;
-    let (set, mut files) = (&mut label.set, SharedFiles::new());
+    let set = &mut label.set;
+    let mut files = SharedFiles::new();
     for name in SHARED {
         files.extend(read(&home.path, name)?.map(|content| (name.to_owned(), content)));
     }
@@ -197,7 +199,8 @@ pub(super) async fn open(
 
 fn slots_of(all: &[ProbedDirectory], set: &mut DiskSet, home: &Path, own: u64) -> Vec<Slot> {
     let newest = all.iter().filter_map(|it| Some(it.label()?.set.generation)).max();
-    let (mut slots, mut outdated) = (Vec::new(), 0);
+    let mut slots = Vec::new();
+    let mut outdated = 0;
     for seen in all {
         let label = seen.label().map(|label| label.own);
         let token = label
@@ -228,16 +231,15 @@ fn slots_of(all: &[ProbedDirectory], set: &mut DiskSet, home: &Path, own: u64) -
     // there. If that disk has moved elsewhere, the directory expects any missing disk.
     for has_moved in [false, true] {
         for at in 0..slots.len() {
-            let (path, is_missing) = (&slots[at].path, |disk: &&Disk| {
-                slots.iter().all(|it| it.token != Some(disk.token))
-            });
-            let expected = match has_moved {
-                false => set.at(path).find(is_missing),
-                true => set
-                    .disks
+            let path = &slots[at].path;
+            let is_missing = |disk: &&Disk| slots.iter().all(|it| it.token != Some(disk.token));
+            let expected = if has_moved {
+                set.disks
                     .iter()
                     .filter(is_missing)
-                    .find(|disk| disk.is_used && set.knows(path)),
+                    .find(|disk| disk.is_used && set.knows(path))
+            } else {
+                set.at(path).find(is_missing)
             };
             slots[at].token = slots[at].token.or(expected.map(|disk| disk.token));
         }
@@ -265,7 +267,8 @@ fn open_first(
         .filter(|it| matches!(it.found, Ok(DirectoryKind::Single)));
     let home = Directory::lock(&singles.next().unwrap_or(&seen[0]).path, encryption)?;
     if let Some(other) = singles.next() {
-        let (one, other) = (home.top.display(), other.path.display());
+        let one = home.top.display();
+        let other = other.path.display();
         return Err(
             format!("{one} and {other} are two servers: only empty directories can be added to one").into(),
         );
@@ -284,7 +287,8 @@ fn open_first(
         replication: if home.has_state()? { 1 } else { u32::MAX },
         ..DiskSet::default()
     };
-    let (own, id) = (set.add(&home.top), home.data_server_id()?);
+    let own = set.add(&home.top);
+    let id = home.data_server_id()?;
     set.change(own, |disk| {
         let peer = settings.peer;
         (disk.meta_server, disk.raft_addr, disk.grpc_addr) = (peer.id, peer.raft_addr, peer.grpc_addr);
@@ -313,8 +317,11 @@ fn open_known(
     needs_credentials: bool,
     encryption: &at_rest::Arguments,
 ) -> Result<(Directory, Label)> {
-    let (set, mut tokens, mut edited) = (&newest.set, BTreeMap::new(), None::<(&Label, &Path, Vec<u8>)>);
-    let (mut with_room, mut files) = (None, SharedFiles::new());
+    let set = &newest.set;
+    let mut tokens = BTreeMap::new();
+    let mut edited = None::<(&Label, &Path, Vec<u8>)>;
+    let mut with_room = None;
+    let mut files = SharedFiles::new();
     for (name, digest) in set
         .digests
         .iter()
@@ -362,7 +369,8 @@ fn open_known(
         }
         match (label.edited_config(&data_in(dir), &files).ok().flatten(), &edited) {
             (Some(config), Some((_, other, known))) if config != *known => {
-                let (one, other) = (dir.display(), other.display());
+                let one = dir.display();
+                let other = other.display();
                 return Err(format!(
                     "{CONFIG} was changed in two ways, in {one} and in {other}: delete one of them"
                 )

@@ -133,7 +133,8 @@ pub(super) async fn update(shared: &Shared, leader: &GetNodeStatusResponse, is_s
             data_disks,
         )
     };
-    let (mut written, mut failure) = (None, None);
+    let mut written = None;
+    let mut failure = None;
     if let Some(witness) = &witness {
         for path in places {
             if let Err(error) = write(path.clone(), witness, data_disks.clone()).await {
@@ -169,7 +170,8 @@ pub(super) async fn leave_only(
 ) -> Result<(), String> {
     let (only, file, is_asked) = {
         let state = shared.borrow();
-        let (slot, index) = (&state.slots[at], status.last_log_index.unwrap_or_default());
+        let slot = &state.slots[at];
+        let index = status.last_log_index.unwrap_or_default();
         let current = Vec::from_iter(slot.token);
         let doubt = match &state.witness {
             Some(known) if current.iter().all(|it| known.current.contains(it)) && known.index <= index => {

@@ -13,10 +13,8 @@ use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::wait::until;
 
 fn flip_a_bit(file: &Path, at: u64) {
-    let (file, mut byte) = (
-        fs::File::options().read(true).write(true).open(file).unwrap(),
-        [0],
-    );
+    let file = fs::File::options().read(true).write(true).open(file).unwrap();
+    let mut byte = [0];
     file.read_exact_at(&mut byte, at).unwrap();
     file.write_all_at(&[byte[0] ^ 1], at).unwrap();
 }
@@ -51,7 +49,8 @@ async fn a_secured_cluster_gets_lost_blocks_back_and_a_damaged_backup_names_its_
         ..Setup::with_nodes(1)
     });
     let mut data = DataServers::secured(&mut cluster, 2, &[]).await;
-    let (client, dir) = (cluster.any_client().await, TempDir::new().unwrap());
+    let client = cluster.any_client().await;
+    let dir = TempDir::new().unwrap();
     let operator =
         Operator::of(&cluster.servers()).with("MINFS_SECURITY_DIR", &cluster.security_dir("admin"));
     let place = text(dir.path());

@@ -30,13 +30,12 @@ type History = Arc<Mutex<Vec<Tree>>>;
 
 /// Creates, replaces, renames and deletes files. The cluster keeps no past, so their blocks go at once.
 async fn write(client: Client, dir: String, history: History, stop: Arc<AtomicBool>) {
-    let (files, mut tree) = (
-        Files::new(client.clone(), TransferOptions::default()),
-        Tree::new(),
-    );
+    let files = Files::new(client.clone(), TransferOptions::default());
+    let mut tree = Tree::new();
     while !stop.load(Relaxed) {
         let [name, other] = [0; 2].map(|_| rand::random_range(0..12).to_string());
-        let (path, choice) = (format!("{dir}/{name}"), rand::random_range(0..10));
+        let path = format!("{dir}/{name}");
+        let choice = rand::random_range(0..10);
         let announce = |tree: &Tree| history.lock().unwrap().push(tree.clone());
         match tree.remove(&name) {
             Some(_) if choice < 2 => {
@@ -95,13 +94,12 @@ async fn before_the_fire(place: &str) -> (Tree, Moments) {
     let count = std::env::var("MINFS_DRILL_FILES").map_or(150, |count| count.parse().unwrap());
     let cluster = Cluster::formed(impatient()).await;
     let _data = DataServers::started(&cluster, 3).await;
-    let (client, operator) = (cluster.any_client().await, Operator::of(&cluster.servers()));
+    let client = cluster.any_client().await;
+    let operator = Operator::of(&cluster.servers());
     let sizes = (0..count).map(|n| if n % 1000 == 7 { 9 << 20 } else { n * 7919 % 30_000 });
     let (fixed, _) = timed("put", || operator.put("/fixed", 1, sizes));
-    let (histories, stop) = (
-        [0; WRITERS].map(|_| Arc::new(Mutex::new(vec![Tree::new()]))),
-        Arc::<AtomicBool>::default(),
-    );
+    let histories = [0; WRITERS].map(|_| Arc::new(Mutex::new(vec![Tree::new()])));
+    let stop = Arc::<AtomicBool>::default();
     let mut writers = Vec::new();
     for (n, history) in histories.iter().enumerate() {
         client
@@ -118,7 +116,8 @@ async fn before_the_fire(place: &str) -> (Tree, Moments) {
     let lengths = || histories.each_ref().map(|history| history.lock().unwrap().len());
     let create = ["backup", "create", "--with-content", place];
     let prune = ["backup", "prune", "--keep-last", "3", place];
-    let (mut moments, mut time) = (Moments::new(), Duration::from_millis(500));
+    let mut moments = Moments::new();
+    let mut time = Duration::from_millis(500);
     for _ in 0..ROUNDS {
         let goal = lengths().map(|length| length + 10);
         let have_written = async || {
@@ -132,12 +131,11 @@ async fn before_the_fire(place: &str) -> (Tree, Moments) {
         for is_killed in [true, false] {
             let before = lengths();
             // One prune is killed, and one runs to its end, while the backup is being made.
-            std::thread::scope(|scope| match is_killed {
-                true => {
+            std::thread::scope(|scope| {
+                if is_killed {
                     scope.spawn(|| kill_within(time / 4, operator.command(&prune)));
                     kill_within(time, operator.command(&create));
-                }
-                false => {
+                } else {
                     scope.spawn(|| operator.ends(0, &prune));
                     (_, time) = timed("backup", || operator.back_up(place));
                 }
@@ -193,7 +191,8 @@ async fn restored_cluster(backup: &str) -> Tree {
     );
     cluster.start(0);
     let _data = DataServers::started(&cluster, 2).await;
-    let (operator, repair) = (Operator::of(&cluster.servers()), ["backup", "repair", backup]);
+    let operator = Operator::of(&cluster.servers());
+    let repair = ["backup", "repair", backup];
     let fsck = || operator.command(&["fsck"]).output().unwrap();
     // fsck does not report a block as missing in the first seconds after its write.
     eventually("fsck misses the blocks", async || {
@@ -215,7 +214,8 @@ async fn restored_cluster(backup: &str) -> Tree {
 async fn after_the_loss_of_all_servers_each_backup_gives_the_tree_of_its_moment() {
     let _turn = crate::standalone::turn();
     let dir = TempDir::new().unwrap();
-    let (place, nobody) = (text(dir.path()), Operator::of(super::NO_CLUSTER));
+    let place = text(dir.path());
+    let nobody = Operator::of(super::NO_CLUSTER);
     let (fixed, moments) = before_the_fire(place).await;
     let left = nobody.list(place);
     assert_eq!(left.len(), 3);

@@ -49,7 +49,8 @@ async fn one_server_comes_back_from_its_encrypted_backup_alone() {
     fs::write(&key, "correct horse\n").unwrap();
     fs::write(&wrong, "correct house\n").unwrap();
     let server = Standalone::start(&data, &[]);
-    let (operator, place) = (Operator::of(&server.server), text(&place));
+    let operator = Operator::of(&server.server);
+    let place = text(&place);
     server.python(PUT_VERSIONS);
     let then = operator.put("/home", 1, [10, 100_000]);
     let client = Client::connect(Source::servers(&server.server).unwrap(), Options::default())
@@ -145,7 +146,8 @@ async fn one_server_comes_back_from_its_encrypted_backup_alone() {
     let nobody = Operator::of(NO_CLUSTER).with(KEY_FILE, &key);
     nobody.ends(0, &["backup", "extract", place, "/", text(&out)]);
     assert!(fs::read(out.join("home/patched")).unwrap() == patched.bytes);
-    let (sparse, mut end) = (fs::File::open(out.join("sparse")).unwrap(), [0; 14]);
+    let sparse = fs::File::open(out.join("sparse")).unwrap();
+    let mut end = [0; 14];
     sparse.read_exact_at(&mut end, 1 << 36).unwrap();
     assert!(end == *b"secret-content" && sparse.metadata().unwrap().blocks() < 1000);
     assert_eq!(
@@ -154,10 +156,8 @@ async fn one_server_comes_back_from_its_encrypted_backup_alone() {
     );
     assert_eq!(out.join("home/patched").metadata().unwrap().mtime(), 1000);
     if root_or_skip() {
-        let (folder, file) = (
-            out.join("home/0").metadata().unwrap(),
-            out.join("home/0/file-0").metadata().unwrap(),
-        );
+        let folder = out.join("home/0").metadata().unwrap();
+        let file = out.join("home/0/file-0").metadata().unwrap();
         assert_eq!((folder.mode() & 0o7777, file.uid(), file.gid()), (0o2750, 12, 34));
     }
     nobody.says(4, "exists", &["backup", "extract", place, "/home", text(&out)]);

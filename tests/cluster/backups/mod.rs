@@ -100,7 +100,8 @@ struct Operator {
 
 impl Operator {
     fn of(servers: &str) -> Operator {
-        let (servers, environment) = (servers.to_owned(), Vec::new());
+        let servers = servers.to_owned();
+        let environment = Vec::new();
         Operator { servers, environment }
     }
 

@@ -34,7 +34,8 @@ async fn site(backup: String) -> (Cluster, DataServers, Operator) {
 #[tokio::test]
 async fn a_slow_backup_goes_on_after_a_kill_and_past_a_file_that_is_deleted_forever() {
     let _turn = shared_turn();
-    let ((_cluster, _data, operator), dir) = (site("{}".to_owned()).await, TempDir::new().unwrap());
+    let (_cluster, _data, operator) = site("{}".to_owned()).await;
+    let dir = TempDir::new().unwrap();
     let place = text(dir.path());
     let kept = operator.put("/kept", 1, [40 * MIB]);
     let slow = |rate| {
@@ -94,7 +95,8 @@ async fn a_slow_backup_goes_on_after_a_kill_and_past_a_file_that_is_deleted_fore
 async fn a_deleted_backup_frees_what_no_other_needs_also_in_s3() {
     let _turn = shared_turn();
     let Some(s3) = S3::start("safe").await else { return };
-    let ((cluster, _data, mut operator), dir) = (site("{}".to_owned()).await, TempDir::new().unwrap());
+    let (cluster, _data, mut operator) = site("{}".to_owned()).await;
+    let dir = TempDir::new().unwrap();
     operator.environment.extend(s3.environment());
     let key = cluster.dir().join("key");
     std::fs::write(&key, "a key").unwrap();
@@ -179,10 +181,8 @@ async fn a_full_place_fails_clearly_and_leaves_earlier_backups_whole() {
 /// `docs/formats.md` says how this place was made.
 #[test]
 fn a_backup_of_the_first_format_opens() {
-    let (dir, golden) = (
-        TempDir::new().unwrap(),
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/formats/backup-1.tar.gz"),
-    );
+    let dir = TempDir::new().unwrap();
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/formats/backup-1.tar.gz");
     run_ok(
         std::process::Command::new("tar")
             .arg("-xzf")

@@ -62,7 +62,9 @@ fn describe_types(
                 None => String::new(),
             };
             let kind = format!("{:?}", field.r#type()).to_lowercase();
-            let (field_name, number, type_name) = (field.name(), field.number(), field.type_name());
+            let field_name = field.name();
+            let number = field.number();
+            let type_name = field.type_name();
             let fact = format!("{name}.{field_name} = {number}: {label}{kind} {type_name}");
             facts.insert(fact.trim_end().to_owned());
         }

@@ -95,9 +95,10 @@ impl Generator {
                 Content::File(..) => self.pick(&FILE_MODES),
                 Content::Link(_) => 0o777,
             },
-            owner: match self.user.is_root() {
-                true => self.pick(&[(0, 0), (1234, 1234), (0, 77)]),
-                false => self.user.ids(),
+            owner: if self.user.is_root() {
+                self.pick(&[(0, 0), (1234, 1234), (0, 77)])
+            } else {
+                self.user.ids()
             },
             mtime_ms: self.pick(&TIMES),
             content,

@@ -52,9 +52,10 @@ async fn links_in_the_destination_are_replaced_or_refused() {
         let output = scene.run(Root, line).await;
         assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
         for (path, entry) in scene.tree(to).await.iter().skip(1) {
-            match arrived.contains(&path.to_str().unwrap()) {
-                true => assert_eq!(entry.content, new[path].content, "{line}: {path:?}"),
-                false => std::assert_matches!(entry.content, tree::Content::Link(_), "{line}: {path:?}"),
+            if arrived.contains(&path.to_str().unwrap()) {
+                assert_eq!(entry.content, new[path].content, "{line}: {path:?}");
+            } else {
+                std::assert_matches!(entry.content, tree::Content::Link(_), "{line}: {path:?}");
             }
         }
         assert_untouched(&scene, &before, line).await;
@@ -75,7 +76,8 @@ async fn links_in_the_destination_are_replaced_or_refused() {
 async fn a_link_that_appears_after_the_look_at_a_name_is_not_followed() {
     let scene = Scene::start().await;
     let before = outside_and_source(&scene).await;
-    let (client, path) = (scene.client(), scene.remote("name"));
+    let client = scene.client();
+    let path = scene.remote("name");
     let path = path.as_str();
     client.create(path, Kind::File).await.unwrap();
     let file = client.stat_link(path).await.unwrap();

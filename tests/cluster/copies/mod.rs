@@ -47,12 +47,13 @@ impl User {
 
     /// The user and the group.
     fn ids(self) -> (u32, u32) {
-        match self == User::Ordinary && User::Root.is_root() {
-            true => (NOBODY, NOBODY),
-            false => (
+        if self == User::Ordinary && User::Root.is_root() {
+            (NOBODY, NOBODY)
+        } else {
+            (
                 rustix::process::geteuid().as_raw(),
                 rustix::process::getegid().as_raw(),
-            ),
+            )
         }
     }
 
@@ -129,7 +130,8 @@ impl Scene {
 
     /// Runs `minfs` with the arguments in `line`, without blocking the test's other tasks.
     async fn run(&self, user: User, line: &str) -> Output {
-        let (mut command, what) = (self.command(user, line), line.to_owned());
+        let mut command = self.command(user, line);
+        let what = line.to_owned();
         let run = tokio::task::spawn_blocking(move || ended(command.spawn().unwrap(), &what));
         run.await.unwrap()
     }

@@ -63,7 +63,8 @@ pub fn make(root: &Path, tree: &Tree) {
 }
 
 pub fn read_local(root: &Path) -> Tree {
-    let (mut tree, mut waiting) = (Tree::new(), vec![root.to_owned()]);
+    let mut tree = Tree::new();
+    let mut waiting = vec![root.to_owned()];
     while let Some(path) = waiting.pop() {
         let there = fs::symlink_metadata(&path).unwrap();
         let content = if there.is_dir() {
@@ -88,10 +89,8 @@ pub fn read_local(root: &Path) -> Tree {
 
 pub async fn read_remote(files: &Files, root: &str) -> Tree {
     let client = files.client();
-    let (mut tree, mut waiting) = (
-        Tree::new(),
-        vec![(root.to_owned(), client.stat_link(root).await.unwrap())],
-    );
+    let mut tree = Tree::new();
+    let mut waiting = vec![(root.to_owned(), client.stat_link(root).await.unwrap())];
     while let Some((path, node)) = waiting.pop() {
         let content = match node.kind() {
             Kind::Directory => {

@@ -145,11 +145,10 @@ impl Scene {
     /// Sends each kind in `loops` loops, once at least and until `time` is over. Returns how long bob's puts took, sorted.
     async fn press(&mut self, kinds: &[Kind], loops: usize, time: Duration) -> (Vec<Duration>, Outcomes) {
         let leader = self.cluster.leader().await;
-        let (tls, addr) = (
-            self.cluster.tls_of("bob", Mode::Required),
-            self.cluster.node(leader).grpc_addr.clone(),
-        );
-        let (done, end) = (Arc::new(AtomicBool::new(false)), Instant::now() + time);
+        let tls = self.cluster.tls_of("bob", Mode::Required);
+        let addr = self.cluster.node(leader).grpc_addr.clone();
+        let done = Arc::new(AtomicBool::new(false));
+        let end = Instant::now() + time;
         let stop = done.clone();
         // With a runtime of his own, bob does not wait for anna's work in this process.
         let bob = std::thread::spawn(move || {
@@ -205,7 +204,8 @@ async fn puts(mut bob: FileSystemClient<tonic::transport::Channel>, stop: &Atomi
         ..v1::Put::default()
     };
     let request = requests::change([Operation::Put(put)]);
-    let (mut times, mut ticks) = (Vec::new(), tokio::time::interval(Duration::from_millis(10)));
+    let mut times = Vec::new();
+    let mut ticks = tokio::time::interval(Duration::from_millis(10));
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while times.is_empty() || !stop.load(Ordering::Relaxed) {
         ticks.tick().await;
@@ -261,7 +261,8 @@ async fn the_puts_of_another_user_stay_fast() {
             _ => " | ".to_owned(),
         };
         let (times, outcomes) = scene.press(kinds, loops, Duration::from_secs(seconds)).await;
-        let (median, p99) = (times[times.len() / 2], times[times.len() * 99 / 100]);
+        let median = times[times.len() / 2];
+        let p99 = times[times.len() * 99 / 100];
         println!(
             "| {name} | {alone} | {median:.1?} | {p99:.1?} | {} MiB | {outcomes:?} |",
             scene.peak_mib()

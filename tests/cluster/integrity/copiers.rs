@@ -115,7 +115,8 @@ impl Copier {
                 is_healthy().await
             }
             Copier::Scrub => {
-                let (log, mut planted) = (site.data.log(FAULTY), before[FAULTY].keys());
+                let log = site.data.log(FAULTY);
+                let mut planted = before[FAULTY].keys();
                 let is_found = |id: u64| log.contains(&format!("block {} is damaged", BlockId(id)));
                 Some(planted.all(|id| is_parity(*id) || is_found(*id)) && is_healthy().await?)
             }

@@ -246,7 +246,8 @@ async fn a_surplus_replica_is_kept_while_no_recorded_replica_answers() {
     data.start(1);
     data.alive(&client, 2).await;
     for n in [0, 1] {
-        let (server, bytes) = (peer(&data.addr(n)), content(1, 100_000));
+        let server = peer(&data.addr(n));
+        let bytes = content(1, 100_000);
         let written = write(&server, metadata(block, &[]), &bytes).await;
         assert!(written.unwrap().success);
     }

@@ -121,10 +121,10 @@ impl Doors {
             .args(["--server", &self.servers, "--timeout", "3s"])
             .args(arguments);
         let output = command.current_dir(self.local.path()).output().await.unwrap();
-        match output.status.success() {
-            true => Ok(output.stdout),
-            false => Err(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()),
+        if !output.status.success() {
+            return Err(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned());
         }
+        Ok(output.stdout)
     }
 
     pub async fn back_up(&self) -> Result<Vec<u8>, String> {
@@ -170,7 +170,8 @@ impl Doors {
 
     async fn read_once(&self, door: Door, set: &str, row: Row) -> Result<Vec<u8>, String> {
         let key = row.key(set);
-        let (path, s3) = (format!("/bucket/{key}"), self.s3(row));
+        let path = format!("/bucket/{key}");
+        let s3 = self.s3(row);
         match door {
             Door::Command => self.run(&["cat", &path]).await,
             Door::S3 => {
@@ -196,7 +197,8 @@ impl Doors {
     }
 
     async fn write_once(&self, door: Door, set: &str, row: Row) -> Result<(), String> {
-        let (key, bytes) = (row.key(set), row.bytes());
+        let key = row.key(set);
+        let bytes = row.bytes();
         match door {
             Door::Command => {
                 let name = format!("put-{row:?}");

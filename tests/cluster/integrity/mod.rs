@@ -98,7 +98,8 @@ async fn site_for_readers(former: Option<&Path>) -> Site {
 }
 
 async fn readers_with_flipped_bits(former: Option<&Path>) {
-    let (site, mut table) = (site_for_readers(former).await, Table::default());
+    let site = site_for_readers(former).await;
+    let mut table = Table::default();
     for n in 0..SERVERS {
         site.flip(&[n], Way::Out);
         read_all(&site, &mut table, &format!("link {n} flips"), &ROWS, true).await;
@@ -189,7 +190,8 @@ async fn no_reader_delivers_a_wrong_replica() {
 async fn no_writer_stores_a_flipped_bit() {
     let Some(_fuse) = MountPoints::new() else { return };
     let _turn = shared_turn();
-    let (mut site, mut table) = (Site::start(setup(), None).await, Table::default());
+    let mut site = Site::start(setup(), None).await;
+    let mut table = Table::default();
     let mut written = Vec::new();
     let one_link = (0..SERVERS).map(|n| (format!("link-{n}"), vec![n]));
     let others = [

@@ -20,7 +20,8 @@ async fn they_are_sealed_and_an_old_client_then_gets_no_wrong_replica() {
     let mut site = Site::start(setup(), None).await;
     let mut blocks = Vec::new();
     for size in [1000, 400_000] {
-        let (path, bytes) = (format!("/{size}"), content(1, size));
+        let path = format!("/{size}");
+        let bytes = content(1, size);
         let old = OldWrite::begin(&site.cluster, 0, &path, size).await;
         assert_eq!(old.send(&bytes).await, Ok(true));
         old.finalize(&bytes).await.unwrap();
@@ -85,7 +86,8 @@ async fn the_checksum_of_a_file_overrules_its_unsealed_replicas() {
     let cases = [(1, 2), (3, 2), (1, 3), (3, 3)];
     let mut finalizes = Vec::new();
     for (count, wrong) in cases {
-        let (path, bytes) = (format!("/{count}-{wrong}"), content(1, count * BLOCK));
+        let path = format!("/{count}-{wrong}");
+        let bytes = content(1, count * BLOCK);
         let (_, mut finalize) = store_at(&site, &path, &bytes, &Vec::from_iter(wrong..3)).await;
         finalize.crc32c = Some(crc32c::crc32c(&bytes));
         finalizes.push(Operation::Finalize(finalize));
@@ -112,7 +114,8 @@ async fn the_checksum_of_a_file_overrules_its_unsealed_replicas() {
             .crc32c
     };
     for (count, wrong) in &cases[..2] {
-        let (path, bytes) = (format!("/{count}-{wrong}"), content(1, count * BLOCK));
+        let path = format!("/{count}-{wrong}");
+        let bytes = content(1, count * BLOCK);
         let found = until("it is sealed", 3 * EVENTUALLY, async || sealed(&path).await).await;
         assert_eq!(found, crc32c::crc32c(&bytes[bytes.len() - BLOCK..]), "{path}");
     }

@@ -14,7 +14,8 @@ use crate::support::wait::until;
 async fn a_version_without_content_does_not_replace_a_readable_file() {
     let _turn = shared_turn();
     let mut site = Site::start(setup(), None).await;
-    let (servers, local) = (site.cluster.servers(), site.cluster.dir().join("local"));
+    let servers = site.cluster.servers();
+    let local = site.cluster.dir().join("local");
     let save = |seed| {
         fs::write(&local, content(seed, 400_000)).unwrap();
         put(&servers, &local, "/f");

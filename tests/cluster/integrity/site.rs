@@ -108,7 +108,8 @@ impl Site {
     }
 
     pub fn start_data_server(&mut self, n: usize) {
-        let (id, addr) = (format!("ds-{n}"), self.links[n].addr.clone());
+        let id = format!("ds-{n}");
+        let addr = self.links[n].addr.clone();
         let often = ["--heartbeat-interval", "200ms", "--scrub-rate", self.scrub_rate];
         self.data
             .start_with(n, &[&["--id", &id, "--advertise", &addr], &often[..]].concat());

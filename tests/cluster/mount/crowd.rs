@@ -17,7 +17,8 @@ fn lease(action: Action) -> Operation {
 
 /// Waits for so many granted renewals. Returns the longest time from sending one until the answer to the next.
 async fn renew(session: &Session, count: usize) -> Duration {
-    let (mut renewals, mut longest) = (session.renewals(), Duration::ZERO);
+    let mut renewals = session.renewals();
+    let mut longest = Duration::ZERO;
     for _ in 0..count {
         let (sent, renewal) = renewals.borrow_and_update().clone().unwrap();
         assert!(renewal.is_granted);
@@ -33,7 +34,8 @@ async fn one_change_recalls_a_lease_from_all_mounts() {
     let _turn = shared_turn();
     let count = std::env::var("MINFS_MOUNTS").map_or(20, |count| count.parse().unwrap());
     let mut cluster = Cluster::formed(Setup::default()).await;
-    let (client, leader) = (cluster.any_client().await, cluster.leader().await);
+    let client = cluster.any_client().await;
+    let leader = cluster.leader().await;
     let mut directories = Vec::new();
     for path in (0..20).map(|n| format!("/{n}")) {
         client.create(&path, FileType::Directory).await.unwrap();
@@ -62,7 +64,8 @@ async fn one_change_recalls_a_lease_from_all_mounts() {
         .collect()
         .await;
 
-    let (began, before) = (Instant::now(), cluster.processor_time(leader));
+    let began = Instant::now();
+    let before = cluster.processor_time(leader);
     let oldest = join_all(sessions.iter().map(|it| renew(it, 2 + count / 50)))
         .await
         .into_iter()

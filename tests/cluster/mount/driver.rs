@@ -85,7 +85,8 @@ impl Site {
 
     /// Does what was asked. Returns the number that was asked for, or 0.
     async fn answer(&mut self, request: &str) -> u64 {
-        let (cluster, data_servers) = (&mut self.cluster, &mut self.data_servers);
+        let cluster = &mut self.cluster;
+        let data_servers = &mut self.data_servers;
         match request.split(' ').collect::<Vec<_>>()[..] {
             ["skip", ref why @ ..] => skip(&why.join(" ")),
             ["log-index"] => {

@@ -95,10 +95,8 @@ async fn etag_of(s3: &AmazonS3, key: &str, bytes: &[u8]) -> String {
 }
 
 pub async fn s3_reads_and_copies_it(cluster: &Cluster) {
-    let (client, gateway) = (
-        cluster.any_client().await,
-        Gateway::start(&cluster.servers(), &[]),
-    );
+    let client = cluster.any_client().await;
+    let gateway = Gateway::start(&cluster.servers(), &[]);
     client.create("/bucket", Kind::Directory).await.unwrap();
     let s3 = s3_gateway::client(&gateway.endpoint, "bucket");
     let mut file = PatchedFile::of_all_kinds(&client, "/bucket/f").await;

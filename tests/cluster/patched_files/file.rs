@@ -26,10 +26,8 @@ pub struct PatchedFile {
 impl PatchedFile {
     /// A file of `size` bytes in stored blocks.
     pub async fn put(client: &Client, path: &str, size: usize) -> PatchedFile {
-        let (files, bytes) = (
-            Files::new(client.clone(), TransferOptions::default()),
-            content(0, size),
-        );
+        let files = Files::new(client.clone(), TransferOptions::default());
+        let bytes = content(0, size);
         put_bytes(&files, path, &bytes).await;
         PatchedFile::open(client, path, bytes).await
     }

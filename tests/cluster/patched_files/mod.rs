@@ -62,7 +62,8 @@ async fn old_locations(meta: Channel, path: &str) -> Vec<BlockLocations> {
 }
 
 async fn read_block(mut peer: Peer, request: ReadBlockRequest) -> Result<Vec<u8>, Status> {
-    let (mut messages, mut data) = (peer.read_block(request).await?.into_inner(), Vec::new());
+    let mut messages = peer.read_block(request).await?.into_inner();
+    let mut data = Vec::new();
     while let Some(message) = messages.message().await? {
         data.extend_from_slice(&message.chunk_data);
     }
@@ -138,10 +139,8 @@ async fn small_writes_are_merged_and_their_block_stays(cluster: &Cluster, client
 
 async fn the_reader_gets_any_range(client: &Client, file: &PatchedFile) {
     let opened = files_of(client, 1).open("/f").await.unwrap();
-    let (size, mut numbers) = (
-        file.bytes.len(),
-        (1..).map(|n: usize| n.wrapping_mul(2_654_435_761)),
-    );
+    let size = file.bytes.len();
+    let mut numbers = (1..).map(|n: usize| n.wrapping_mul(2_654_435_761));
     for length in [1, 5000, 300_000, 2 * BLOCK].repeat(12) {
         let offset = numbers.next().unwrap() % (size.min(4 * length.max(BLOCK)));
         let read = opened.read_at(offset as u64, length).await.unwrap();
@@ -179,8 +178,10 @@ async fn a_download_keeps_the_holes(client: &Client, file: &PatchedFile) {
 }
 
 async fn the_writer_changes_a_copy(client: &Client, file: &PatchedFile) {
-    let (files, mut bytes) = (files_of(client, 1), file.bytes.clone());
-    let (new, at) = (content(7, 1000), BLOCK + 349_500);
+    let files = files_of(client, 1);
+    let mut bytes = file.bytes.clone();
+    let new = content(7, 1000);
+    let at = BLOCK + 349_500;
     let source = || Content::new(Box::new(Cursor::new(new.clone())), Some(1000), "content");
     client.copy("/f", "/edited", false).await.unwrap();
     files
@@ -221,7 +222,8 @@ async fn each_data_server_assembles(cluster: &Cluster, data: &DataServers, file:
         assert!(results[0].data == small.bytes);
         assert_eq!(results[1].code, Code::OutOfRange as u32);
 
-        let (peer, unused) = (testing::peer(&addr), PATCHED_FROM + (1 << 50));
+        let peer = testing::peer(&addr);
+        let unused = PATCHED_FROM + (1 << 50);
         assert_eq!(
             testing::read(&peer, unused).await.unwrap_err().code(),
             Code::NotFound
@@ -235,7 +237,8 @@ async fn each_data_server_assembles(cluster: &Cluster, data: &DataServers, file:
 async fn a_handle_follows_its_file(client: &Client) {
     // Its last block is not in the first page.
     let mut file = PatchedFile::put(client, "/old-name", 0).await;
-    let (client, end) = (client.linearizable(), 1100 * BLOCK as u64);
+    let client = client.linearizable();
+    let end = 1100 * BLOCK as u64;
     file.write_far_behind(end, b"end").await;
     client
         .rename("/old-name", "/new-name", Replace::No)
@@ -253,10 +256,8 @@ async fn a_handle_follows_its_file(client: &Client) {
 async fn a_reader_notices_an_amendment(client: &Client, data: &DataServers) {
     let mut file = PatchedFile::put(client, "/busy", 0).await;
     file.write(&[(0, 2 * BLOCK)]).await;
-    let (opened, before) = (
-        files_of(client, 1).open("/busy").await.unwrap(),
-        file.bytes.clone(),
-    );
+    let opened = files_of(client, 1).open("/busy").await.unwrap();
+    let before = file.bytes.clone();
     file.write(&[(BLOCK, BLOCK)]).await;
     let replaced = opened.blocks()[1].id;
     let is_freed = async || (!data.replicas().contains_key(&replaced)).then_some(());
@@ -287,7 +288,8 @@ async fn a_secured_cluster_assembles_for_who_has_a_ticket_and_for_old_clients() 
     let file = PatchedFile::of_all_kinds(&anna, "/f").await;
     assert!(whole(&anna, "/f").await == file.bytes);
 
-    let (meta, old_port) = (&cluster.node(0).grpc_addr, address_for_old_clients);
+    let meta = &cluster.node(0).grpc_addr;
+    let old_port = address_for_old_clients;
     assert!(read_as_old_client(connect(&old_port(meta)), testing::peer, "/f").await == file.bytes);
     let peer = |addr: &str| {
         let endpoint = minfs_proto::channel::endpoint(addr).unwrap();

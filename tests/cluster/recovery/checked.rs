@@ -86,7 +86,8 @@ async fn write_replica(addr: &str, block_id: u64, bytes: Vec<u8>) {
 async fn fsck_names_the_files_of_snapshots_and_deep_finds_one_wrong_replica() {
     let _turn = shared_turn();
     let cluster = patient_cluster();
-    let (servers, mut data) = (cluster.servers(), DataServers::started(&cluster, 2).await);
+    let servers = cluster.servers();
+    let mut data = DataServers::started(&cluster, 2).await;
     done(&servers, &["mkdir", "-p", "/dir/sub"]);
     let in_deleted_directory = put_file(&cluster, "/dir/sub/a", 1).await;
     let replaced = put_file(&cluster, "/b", 2).await;
@@ -160,7 +161,8 @@ async fn a_snapshot_is_checked_and_replicated_after_its_deleted_directory_has_ex
         ..impatient()
     });
     cluster.bootstrap(0);
-    let (servers, data) = (cluster.servers(), DataServers::started(&cluster, 2).await);
+    let servers = cluster.servers();
+    let data = DataServers::started(&cluster, 2).await;
     done(&servers, &["mkdir", "-p", "/dir/sub"]);
     let block = put_file(&cluster, "/dir/sub/a", 1).await;
     done(&servers, &["snapshot", "create", "monday"]);
@@ -196,7 +198,8 @@ async fn deep_has_a_replica_replaced_that_a_checksum_or_the_operator_shows_wrong
         ..Setup::with_nodes(1)
     });
     cluster.bootstrap(0);
-    let (servers, mut data) = (cluster.servers(), DataServers::started(&cluster, 3).await);
+    let servers = cluster.servers();
+    let mut data = DataServers::started(&cluster, 3).await;
     let client = cluster.any_client().await;
     // The checksum overrules a majority.
     let summed = put_file(&cluster, "/summed", 1).await;
@@ -259,7 +262,8 @@ async fn after_a_restore_moved_blocks_are_read_and_newer_ones_held_back_without_
 {
     let _turn = shared_turn();
     let mut cluster = patient_cluster();
-    let (servers, client) = (cluster.servers(), cluster.any_client().await);
+    let servers = cluster.servers();
+    let client = cluster.any_client().await;
     let mut data = DataServers::new(servers.clone(), 3);
     (0..2).for_each(|n| data.start(n));
     data.alive(&client, 2).await;

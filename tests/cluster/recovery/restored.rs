@@ -66,8 +66,10 @@ async fn replace_until(client: Client, versions: &AtomicU64, stop: &AtomicBool) 
 
 impl BusyWriter {
     fn start(client: Client) -> BusyWriter {
-        let (versions, stop) = (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default());
-        let (written, stopped) = (versions.clone(), stop.clone());
+        let versions = Arc::<AtomicU64>::default();
+        let stop = Arc::<AtomicBool>::default();
+        let written = versions.clone();
+        let stopped = stop.clone();
         let thread = std::thread::spawn(move || {
             actix_rt::System::new().block_on(replace_until(client, &written, &stopped))
         });
@@ -141,7 +143,8 @@ async fn a_cluster_begins_anew_from_a_backup_with_every_file_whole() {
     patched.session.close().await;
 
     let newer = change_everything(&cluster, &data).await;
-    let (name, dir) = (cluster.node(0).name.clone(), cluster.data_dir(0).to_owned());
+    let name = cluster.node(0).name.clone();
+    let dir = cluster.data_dir(0).to_owned();
     refuses_what_would_harm(&mut cluster, &name, &dir, &place);
     if full.is_some() {
         let output = restore(&cluster, &name, &small.join("data"), &place);
@@ -241,7 +244,8 @@ fn refuses_what_would_harm(cluster: &mut Cluster, name: &str, dir: &Path, place:
         &restore(cluster, "meta-1", dir, place),
         "no peer has the id `meta-1`",
     );
-    let (backup, wrong) = (place.to_str().unwrap(), cluster.dir().join("wrong.yaml"));
+    let backup = place.to_str().unwrap();
+    let wrong = cluster.dir().join("wrong.yaml");
     fs::write(&wrong, "raft: { peers: [] }").unwrap();
     let output = metaserver(&["restore", "--config", wrong.to_str().unwrap(), backup], "yes\n");
     refused(&output, "raft.peers");

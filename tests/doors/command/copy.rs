@@ -66,7 +66,8 @@ async fn a_tree_is_copied_to_the_cluster_and_back() {
 #[tokio::test]
 async fn single_files_get_the_same_path_as_with_cp() {
     let scene = TestEnv::new();
-    let (a, b) = (scene.write("a", "A"), scene.write("b", "B"));
+    let a = scene.write("a", "A");
+    let b = scene.write("b", "B");
     scene.minfs(&["mkdir", "/d"]).await;
     assert_eq!(scene.minfs(&["cp", &a, "minfs:/x"]).await.0, Exit::Ok);
     assert_eq!(scene.minfs(&["cp", &a, &b, "minfs:/d"]).await.0, Exit::Ok);
@@ -169,9 +170,12 @@ fn model(words: &[&str]) -> (bool, Vec<(String, Option<String>)>) {
 /// local or in the cluster.
 async fn compare_with_cp(sources: &str, destinations: &str) {
     let scene = TestEnv::new();
-    let side = |path: &str| match path.starts_with('s') {
-        true => sources,
-        false => destinations,
+    let side = |path: &str| {
+        if path.starts_with('s') {
+            sources
+        } else {
+            destinations
+        }
     };
     let cases = CASES.split(['|', '\n']).map(str::trim);
     for case in cases.filter(|case| !case.is_empty()) {
@@ -222,7 +226,8 @@ async fn copies_inside_the_cluster_match_cp() {
 #[tokio::test]
 async fn wrong_arguments_are_reported_before_anything_is_copied() {
     let scene = TestEnv::new();
-    let (a, b) = (scene.write("a", "A"), scene.write("b", "B"));
+    let a = scene.write("a", "A");
+    let b = scene.write("b", "B");
     scene.minfs(&["mkdir", "-p", "/d/e"]).await;
     for (arguments, exit) in [
         (&["cp", &a, &b][..], Exit::Usage),

@@ -7,7 +7,8 @@ use super::*;
 #[tokio::test]
 async fn a_part_of_a_file_changes() {
     let scene = TestEnv::new();
-    let (one, two) = (scene.write("one", "one "), scene.write("two", "two"));
+    let one = scene.write("one", "one ");
+    let two = scene.write("two", "two");
     let (exit, printed) = scene.minfs(&["append", &one, "/f"]).await;
     assert_eq!((exit, printed.as_str()), (Exit::Ok, "/f: 4 bytes\n"));
     let (_, printed) = scene.json(&["append", &two, "/f"]).await;
@@ -75,7 +76,8 @@ async fn truncate_gives_the_bytes_that_coreutils_gives() {
         "99999999999999999999",
     ];
     let compare = async |(n, size): (usize, String)| {
-        let (name, remote) = (n.to_string(), format!("/{n}"));
+        let name = n.to_string();
+        let remote = format!("/{n}");
         let local = scene.write(&name, &"0123456789".repeat(150));
         scene.minfs(&["put", &local, &remote]).await;
         let done = parse(&["truncate", "-s", &size, &remote]).is_ok()
@@ -99,7 +101,8 @@ async fn truncate_gives_the_bytes_that_coreutils_gives() {
 async fn truncate_creates_a_missing_file_as_coreutils_does() {
     let scene = TestEnv::new();
     for (name, size) in [("a", "0"), ("b", "+1500"), ("c", "-5"), ("d", "%4K")] {
-        let (local, remote) = (scene.local(name), format!("/{name}"));
+        let local = scene.local(name);
+        let remote = format!("/{name}");
         assert_eq!(
             scene.minfs(&["truncate", "-c", "-s", size, &remote]).await.0,
             Exit::Ok

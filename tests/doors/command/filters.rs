@@ -66,19 +66,15 @@ async fn with_rsync_sync_and_cp_leave_out_and_keep_what_rsync_does() {
     };
     let done =
         async |words: &[&[&str]]| assert_eq!(scene.minfs(&words.concat()).await.0, Exit::Ok, "{words:?}");
-    let (source, rules) = (
-        make("s", SOURCE),
-        scene.write("rules", "# a.txt\r\n\r\n+ b.tmp\r\n*.tmp\r\n;x\r\n"),
-    );
+    let source = make("s", SOURCE);
+    let rules = scene.write("rules", "# a.txt\r\n\r\n+ b.tmp\r\n*.tmp\r\n;x\r\n");
     done(&[&["sync", &source, "minfs:/s"]]).await;
     done(&[&["sync", &make("earlier", EARLIER), "minfs:/earlier"]]).await;
     for (n, filter) in FILTERS.iter().enumerate() {
         let filter = filter.replace("RULES", &rules);
         let options: Vec<_> = filter.split('|').collect();
-        let (expected, down) = (
-            make(&format!("rsync{n}"), EARLIER),
-            make(&format!("down{n}"), EARLIER),
-        );
+        let expected = make(&format!("rsync{n}"), EARLIER);
+        let down = make(&format!("down{n}"), EARLIER);
         if !rsync(&[&options[..], &["--delete", &format!("{source}/"), &expected]].concat()) {
             return;
         }
@@ -92,7 +88,8 @@ async fn with_rsync_sync_and_cp_leave_out_and_keep_what_rsync_does() {
     }
     // Without a slash at its end, the source's own name begins the path that patterns see.
     let options = ["--exclude=/s/build", "--exclude=/cache", "--exclude=*.tmp"];
-    let (expected, file) = (scene.local("copied"), scene.local("s/b.tmp"));
+    let expected = scene.local("copied");
+    let file = scene.local("s/b.tmp");
     rsync(&[&options[..], &[&source, &file, &expected]].concat());
     for (to, sources) in [
         ("/cp-up", [&*source, &file]),

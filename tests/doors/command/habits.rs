@@ -19,7 +19,8 @@ fn words(line: &str) -> Vec<&str> {
 #[tokio::test]
 async fn every_cluster_path_may_begin_with_minfs_and_an_s3_url_gets_a_hint() {
     let scene = TestEnv::new();
-    let (file, got) = (scene.write("f", "abc"), scene.local("got"));
+    let file = scene.write("f", "abc");
+    let got = scene.local("got");
     for line in [
         "mkdir -p @/d/e",
         &format!("put {file} @/d/f"),
@@ -101,7 +102,8 @@ async fn rm_ignores_what_is_missing_with_force_and_deletes_nothing_in_a_dry_run(
 #[tokio::test]
 async fn quiet_prints_only_results_and_verbose_names_each_path() {
     let scene = TestEnv::new();
-    let (file, tree) = (scene.write("t/f", &"x".repeat(1536)), scene.local("t"));
+    let file = scene.write("t/f", &"x".repeat(1536));
+    let tree = scene.local("t");
     for line in [
         format!("-q put {file} /f"),
         format!("cp -rq {tree} minfs:/q"),
@@ -143,7 +145,8 @@ async fn a_bandwidth_limit_holds_for_all_files_together() {
     for n in 0..20 {
         scene.write(&format!("t/{n}"), &"x".repeat(10_000));
     }
-    let (tree, large) = (scene.local("t"), scene.write("large", &"y".repeat(200_000)));
+    let tree = scene.local("t");
+    let large = scene.write("large", &"y".repeat(200_000));
     for line in [
         format!("sync {tree} minfs:/t"),
         format!("cp -r minfs:/t {}", scene.local("back")),
@@ -247,7 +250,8 @@ fn a_terminal_shows_local_times_that_at_takes() {
 
 #[test]
 fn profiles_are_typed_once_and_a_named_one_comes_before_the_environment() {
-    let (cluster, home) = (Cluster::shared(), TempDir::new().unwrap());
+    let cluster = Cluster::shared();
+    let home = TempDir::new().unwrap();
     cluster.put("/f", Kind::File);
     let run = |server: &str, line: &str| {
         let mut command = command(server, &words(line));
@@ -258,7 +262,8 @@ fn profiles_are_typed_once_and_a_named_one_comes_before_the_environment() {
             .unwrap();
         (code(&output), stdout(&output).to_owned())
     };
-    let (listed, port) = ((0, "f\n".to_owned()), cluster.addr.split(':').nth(1).unwrap());
+    let listed = (0, "f\n".to_owned());
+    let port = cluster.addr.split(':').nth(1).unwrap();
     for form in [
         port.to_owned(),
         format!(":{port}"),
@@ -299,7 +304,8 @@ fn profiles_are_typed_once_and_a_named_one_comes_before_the_environment() {
 
 #[test]
 fn a_directory_that_is_really_called_tilde_keeps_its_meaning() {
-    let (cluster, dir) = (Cluster::shared(), TempDir::new().unwrap());
+    let cluster = Cluster::shared();
+    let dir = TempDir::new().unwrap();
     let put = || {
         let mut put = command(&cluster.addr, &["put", "~/f", "/f"]);
         assert!(

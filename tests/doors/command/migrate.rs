@@ -24,8 +24,10 @@ impl Old {
 
 /// The old cluster with files of its own clients, and the new cluster.
 async fn clusters() -> (Old, TestEnv) {
-    let (cluster, new) = (testing::Cluster::default(), TestEnv::new());
-    let (server, _data) = (cluster.serve(), DataServer::start_for(&cluster, 3));
+    let cluster = testing::Cluster::default();
+    let new = TestEnv::new();
+    let server = cluster.serve();
+    let _data = DataServer::start_for(&cluster, 3);
     cluster.put("/nothing", Kind::Directory);
     let old = Old {
         cluster,

@@ -75,7 +75,8 @@ impl TestEnv {
     /// Replaces everything in the cluster by these files with their contents. A path that ends with a slash is a directory.
     fn begin_with(&self, files: &[(&str, &str)]) {
         self.cluster.clear();
-        let (mut operations, mut directories) = (Vec::new(), Vec::new());
+        let mut operations = Vec::new();
+        let mut directories = Vec::new();
         for (path, content) in files {
             for directory in path.match_indices('/').map(|(end, _)| &path[..end]) {
                 if !directories.contains(&directory) {

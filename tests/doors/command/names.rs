@@ -64,9 +64,12 @@ async fn files_are_renamed_as_with_mv() {
         }
         let before = scene.cluster.tree("");
         let words: Vec<&str> = case.split(' ').collect();
-        let typed = words.iter().map(|word| match word.starts_with('-') {
-            true => (*word).to_owned(),
-            false => format!("/{word}"),
+        let typed = words.iter().map(|word| {
+            if word.starts_with('-') {
+                (*word).to_owned()
+            } else {
+                format!("/{word}")
+            }
         });
         let typed: Vec<String> = typed.collect();
         let arguments: Vec<&str> = std::iter::once("mv")

@@ -99,7 +99,8 @@ async fn a_directory_that_comes_back_without_its_content_is_filled_by_copies() {
 #[tokio::test]
 async fn the_log_says_what_happened_when_and_by_whom() {
     let scene = TestEnv::unused();
-    let (one, two) = (scene.write("one", "1"), scene.write("two", "22"));
+    let one = scene.write("one", "1");
+    let two = scene.write("two", "22");
     for command in [
         &["put", &one, "/f"][..],
         &["put", &two, "/f"],
@@ -316,7 +317,8 @@ async fn a_bucket_that_an_interrupted_restore_has_closed_opens_only_without_its_
     let scene = TestEnv::unused();
     tree(&scene).await;
     scene.minfs(&["public", "--on", "/t"]).await;
-    let (then, public) = (scene.now().await, scene.cluster.node("/t").access);
+    let then = scene.now().await;
+    let public = scene.cluster.node("/t").access;
     scene.minfs(&["public", "--off", "/t"]).await;
     scene.minfs(&["mkdir", "/t/secret"]).await;
     scene.minfs(&["snapshot", "create", "--at", &then, "then"]).await;

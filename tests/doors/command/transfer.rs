@@ -72,7 +72,8 @@ async fn a_file_keeps_its_name_in_a_target_directory() {
 #[tokio::test]
 async fn an_existing_file_is_replaced_except_with_no_clobber() {
     let scene = TestEnv::new();
-    let (old, new) = (scene.write("old", "old"), scene.write("new", ""));
+    let old = scene.write("old", "old");
+    let new = scene.write("new", "");
     scene.minfs(&["put", &old, "/f"]).await;
     let refused = ["put", "--no-clobber", &new, "/f"];
     scene.fails(&refused, Exit::AlreadyExists, "already_exists").await;
@@ -91,7 +92,8 @@ async fn an_existing_file_is_replaced_except_with_no_clobber() {
 #[tokio::test]
 async fn every_failure_has_its_exit_code_and_leaves_no_file() {
     let scene = TestEnv::new();
-    let (local, big) = (scene.write("f", "x"), scene.write("big", &"y".repeat(5000)));
+    let local = scene.write("f", "x");
+    let big = scene.write("big", &"y".repeat(5000));
     scene.minfs(&["put", &local, "/f"]).await;
     scene.minfs(&["mkdir", "/d"]).await;
     let there = scene.names();

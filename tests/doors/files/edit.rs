@@ -22,7 +22,8 @@ fn content(bytes: &[u8]) -> Content {
 async fn a_file_grows_and_shrinks_and_only_what_changes_is_written() {
     let test = TestCluster::new().await;
     let files = &test.files;
-    let (mut expected, mut before) = (Vec::new(), Vec::new());
+    let mut expected = Vec::new();
+    let mut before = Vec::new();
     for (number, length) in [10, BLOCK - 10, 5 * BLOCK, 3 * BLOCK + 7, 1, 0]
         .into_iter()
         .enumerate()
@@ -64,7 +65,8 @@ async fn a_file_grows_and_shrinks_and_only_what_changes_is_written() {
 #[tokio::test]
 async fn joined_files_need_no_data_to_move() {
     let test = TestCluster::new().await;
-    let (one, two) = (bytes(BLOCK + 1), bytes(2 * BLOCK));
+    let one = bytes(BLOCK + 1);
+    let two = bytes(2 * BLOCK);
     test.put(&one, "/one").await.unwrap();
     test.put(&two, "/two").await.unwrap();
     let before = [test.cluster.blocks("/one"), test.cluster.blocks("/two")].concat();

@@ -104,7 +104,8 @@ async fn the_servers_decide_the_block_size() {
 async fn an_overwrite_is_visible_only_when_it_is_complete() {
     let test = TestCluster::new().await;
     // The progress of a small file is reported only at its end.
-    let (old, new) = (bytes(100 * KIB), bytes(300 * KIB));
+    let old = bytes(100 * KIB);
+    let new = bytes(300 * KIB);
     test.put(&old, "/f").await.unwrap();
     let before = test.cluster.blocks("/f");
     let source = test.local("source");
@@ -148,7 +149,8 @@ async fn content_with_another_length_than_announced_is_refused() {
 async fn a_local_file_keeps_its_permissions_and_its_time_there_and_back() {
     use std::os::unix::fs::PermissionsExt;
     let test = TestCluster::new().await;
-    let (local, back) = (test.local("f"), test.local("g"));
+    let local = test.local("f");
+    let back = test.local("g");
     fs::write(&local, b"x").unwrap();
     fs::set_permissions(&local, fs::Permissions::from_mode(0o640)).unwrap();
     let time = std::time::UNIX_EPOCH + Duration::from_millis(1_234_567_890_123);
@@ -217,7 +219,8 @@ async fn a_directory_is_refused() {
 #[tokio::test]
 async fn an_earlier_version_is_read() {
     let test = TestCluster::with_blocks_of(BLOCK).await;
-    let (old, new) = (bytes(64 * KIB * 3), bytes(10));
+    let old = bytes(64 * KIB * 3);
+    let new = bytes(10);
     test.put(&old, "/f").await.unwrap();
     let then = test.files.client().create_snapshot("then").await.unwrap();
     test.put(&new, "/f").await.unwrap();

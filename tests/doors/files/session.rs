@@ -22,7 +22,8 @@ async fn proxy(server: String, is_deaf: watch::Receiver<bool>) -> String {
         mut is_deaf: watch::Receiver<bool>,
     ) -> io::Result<()> {
         let mut server = TcpStream::connect(server).await?;
-        let ((mut asked, mut to_client), (mut answered, mut to_server)) = (client.split(), server.split());
+        let (mut asked, mut to_client) = client.split();
+        let (mut answered, mut to_server) = server.split();
         let answers = async {
             let mut buffer = vec![0; 64 * KIB];
             while let length @ 1.. = answered.read(&mut buffer).await? {
@@ -50,7 +51,8 @@ async fn proxy(server: String, is_deaf: watch::Receiver<bool>) -> String {
 }
 
 fn write_to(cluster: &Cluster, path: &str) -> Write {
-    let (target, inode) = (Some(path.into()), cluster.node(path).inode);
+    let target = Some(path.into());
+    let inode = cluster.node(path).inode;
     Write {
         file: Some(Handle { target, inode }),
         ..Write::default()
@@ -88,7 +90,8 @@ async fn a_change_happens_once_although_its_answer_is_lost() {
 
     // A withdrawn step ends the request, and the fence brings the answer of the other step.
     deaf.send_replace(true);
-    let (second, withdrawn) = (append("b"), append("c"));
+    let second = append("b");
+    let withdrawn = append("c");
     has_size(3).await;
     drop((withdrawn, append("never")));
     deaf.send_replace(false);

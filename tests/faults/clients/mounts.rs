@@ -109,9 +109,10 @@ fn base(kind: &str, slice: u64) -> String {
 impl Client {
     pub(super) async fn use_mount(mut self, mounts: Arc<Mounts>) {
         while !self.stop.load(Ordering::Relaxed) {
-            let (kind, op) = match self.random.random_bool(0.7) {
-                true => ("names", self.op_on_names()),
-                false => ("sizes", self.op_on_size()),
+            let (kind, op) = if self.random.random_bool(0.7) {
+                ("names", self.op_on_names())
+            } else {
+                ("sizes", self.op_on_size())
             };
             let turn = &mounts.turns[self.process as usize % 2];
             let turn = match op {
@@ -132,7 +133,8 @@ impl Client {
     pub(super) async fn work_beside_mounts(mut self, mounts: Arc<Mounts>) {
         while !self.stop.load(Ordering::Relaxed) {
             let unit = mounts.unit("names", self.history.now());
-            let (node, op) = (self.random.random_range(0..self.nodes.len()), self.op_on_names());
+            let node = self.random.random_range(0..self.nodes.len());
+            let op = self.op_on_names();
             let outcome = self.ask(node, &unit, &unit, op).await;
             self.think(&outcome).await;
         }

@@ -88,9 +88,10 @@ fn any_op(random: &mut StdRng, numbers: &mut u64, versions: &[u64], restores: bo
         13 => version(path),
         14 | 15 => {
             let known = versions[random.random_range(0..versions.len())];
-            let condition = match random.random_bool(0.5) {
-                true => Condition::Missing,
-                false => Condition::Version(known),
+            let condition = if random.random_bool(0.5) {
+                Condition::Missing
+            } else {
+                Condition::Version(known)
             };
             // No other file has this number.
             write(top, 1_000_000 + *numbers, 7, condition)

@@ -169,13 +169,13 @@ impl Bundle {
         let sealed = self.bytes.slice(self.find(wanted, self.bytes.len() as u64)?);
         let content = self.cipher.open(&message_name(&self.name, wanted.id), sealed);
         let content = content.ok_or_else(|| format!("is damaged: block {} {NOT_AUTHENTIC}", wanted.id))?;
-        match crc32c::crc32c(&content) == wanted.crc32c {
-            true => Ok(content),
-            false => Err(format!(
+        if crc32c::crc32c(&content) != wanted.crc32c {
+            return Err(format!(
                 "is damaged: block {} does not match its checksum",
                 wanted.id
-            )),
+            ));
         }
+        Ok(content)
     }
 
     /// Encodes a copy of this bundle that contains only the blocks that `keeps` selects.

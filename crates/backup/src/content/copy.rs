@@ -89,7 +89,8 @@ impl Copier<'_> {
         read.sort_unstable_by_key(|(block, _)| block.id);
         let blocks: Vec<_> = read.iter().map(|(block, _)| *block).collect();
         if !blocks.is_empty() {
-            let (cipher, object) = (self.cipher.clone(), name.clone());
+            let cipher = self.cipher.clone();
+            let object = name.clone();
             self.place
                 .put(
                     &name,
@@ -103,7 +104,8 @@ impl Copier<'_> {
     /// Reads blocks from the cluster. After a failed read, the block is located again: it may have moved, may have been
     /// deleted, or may be inline content that only the MetaServers have.
     async fn read(&self, mut wanted: Vec<BundledBlock>) -> Result<(Vec<(BundledBlock, Vec<Bytes>)>, Copied)> {
-        let (mut read, mut copied) = (Vec::with_capacity(wanted.len()), Copied::default());
+        let mut read = Vec::with_capacity(wanted.len());
+        let mut copied = Copied::default();
         for round in 0.. {
             let request = LocateBlocksRequest {
                 block_ids: wanted.iter().map(|block| block.id).collect(),
@@ -152,7 +154,8 @@ impl Copier<'_> {
 
 /// Divides blocks into bundles.
 fn groups(blocks: impl Iterator<Item = BundledBlock>) -> Vec<Vec<BundledBlock>> {
-    let (mut groups, mut bytes) = (Vec::<Vec<BundledBlock>>::new(), 0);
+    let mut groups = Vec::<Vec<BundledBlock>>::new();
+    let mut bytes = 0;
     for block in blocks {
         bytes += u64::from(block.length);
         match groups.last_mut() {

@@ -70,12 +70,14 @@ impl BackupLocation {
         let (summary, pieces) = self.read_state(client, Process::own().0).await?;
         let Some(mut hold) = Hold::parse(&summary.snapshot) else {
             client.delete_snapshot(&summary.snapshot).await?;
-            let (node, version) = (summary.node, summary.version);
+            let node = summary.node;
+            let version = summary.version;
             return Err(Error::Usage(format!(
                 "{node} has version {version}, which makes no backups with content: upgrade it"
             )));
         };
-        let (name, own) = (hold.backup.clone(), folder_of(&summary.cluster_id, &hold.backup));
+        let name = hold.backup.clone();
+        let own = folder_of(&summary.cluster_id, &hold.backup);
         let made = tokio::select! {
             made = self.copy_all(files, job, lease, &name, summary, pieces) => made,
             error = lease.keep_alive() => Err(error),
@@ -122,7 +124,8 @@ impl BackupLocation {
         pieces: StatePieces,
     ) -> Result<UnfinishedBackup> {
         let sequence = self.check_new(&summary.cluster_id).await?;
-        let (own, replication) = (folder_of(&summary.cluster_id, name), summary.replication);
+        let own = folder_of(&summary.cluster_id, name);
+        let replication = summary.replication;
         lease.announce(vec![own.clone()], Vec::new()).await?;
         // Two MetaServers, or two copies of a cluster, can choose the same name for a backup.
         if lease.others().await?.used.contains(&own) || self.names().await?.iter().any(|other| other == name)

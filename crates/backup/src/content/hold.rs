@@ -87,7 +87,8 @@ impl Hold {
 
     /// Returns the moment of the snapshot. Fails if the snapshot has been deleted.
     pub(super) async fn moment(&self, client: &Client) -> Result<Moment> {
-        let (name, snapshots) = (self.to_string(), client.snapshots().await?.snapshots);
+        let name = self.to_string();
+        let snapshots = client.snapshots().await?.snapshots;
         let found = snapshots.iter().find(|snapshot| snapshot.name == name);
         found
             .map(|snapshot| Moment::of_change(snapshot.at))

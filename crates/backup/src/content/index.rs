@@ -146,7 +146,8 @@ impl Index {
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Index> {
-        let (mut bytes, mut index) = (bytes.strip_prefix(MAGIC)?, Index::default());
+        let mut bytes = bytes.strip_prefix(MAGIC)?;
+        let mut index = Index::default();
         for _ in 0..bytes.try_get_u32().ok()? {
             let length = bytes.try_get_u16().ok()?;
             let name = str::from_utf8(bytes.split_off(..length as usize)?).ok()?;
@@ -159,7 +160,8 @@ impl Index {
             .entries
             .reserve_exact(bytes.len() / (BundledBlock::BYTES + 4));
         while !bytes.is_empty() {
-            let (block, bundle) = (BundledBlock::decode(&mut bytes)?, bytes.try_get_u32().ok()?);
+            let block = BundledBlock::decode(&mut bytes)?;
+            let bundle = bytes.try_get_u32().ok()?;
             index.entries.push(IndexEntry { block, bundle });
         }
         index
@@ -176,7 +178,8 @@ fn checksum(bytes: &[u8]) -> String {
 impl BackupLocation {
     /// Writes the index of a backup. Returns its checksum.
     pub(super) async fn put_index(&self, manifest: &Manifest, index: &Index) -> Result<String> {
-        let (object, bytes) = (format!("{}/index", manifest.folder()), index.encode());
+        let object = format!("{}/index", manifest.folder());
+        let bytes = index.encode();
         let checksum = checksum(&bytes);
         self.put(
             &object,
@@ -207,7 +210,8 @@ impl BackupLocation {
     }
 
     async fn stored_index(&self, manifest: &Manifest) -> Result<Index> {
-        let (name, version) = (&manifest.name, &manifest.version);
+        let name = &manifest.name;
+        let version = &manifest.version;
         let Some(content) = manifest
             .content
             .as_ref()
@@ -217,7 +221,8 @@ impl BackupLocation {
                 "this program cannot read the content of {name}: use version {version}"
             )));
         };
-        let (object, cipher) = (format!("{}/index", manifest.folder()), self.cipher_of(manifest)?);
+        let object = format!("{}/index", manifest.folder());
+        let cipher = self.cipher_of(manifest)?;
         let damaged = |what: &str| Error::damaged(name, format!("its index {what}"));
         let sealed = self.get(&object).await?.ok_or_else(|| damaged("is missing"))?;
         let bytes = cipher

@@ -112,7 +112,8 @@ impl<'p> Lease<'p> {
     /// Adds paths to the lease, and writes it, which also renews it.
     pub async fn announce(&self, used: Vec<String>, doomed: Vec<String>) -> Result<()> {
         let (record, since, wall_since) = &mut *self.state.lock().await;
-        let (now, wall_now) = (Instant::now(), SystemTime::now());
+        let now = Instant::now();
+        let wall_now = SystemTime::now();
         record.announced.used.extend(used);
         record.announced.doomed.extend(doomed);
         let text = serde_json::to_vec(record).map_err(|error| self.place.problem(error))?;
@@ -129,9 +130,10 @@ impl<'p> Lease<'p> {
     /// Renews the lease if a renewal is due. After a successful call, the lease is valid for several more minutes.
     pub async fn keep(&self) -> Result<()> {
         let (_, since, wall_since) = *self.state.lock().await;
-        match age(since, wall_since) < RENEWAL {
-            true => Ok(()),
-            false => self.announce(Vec::new(), Vec::new()).await,
+        if age(since, wall_since) < RENEWAL {
+            Ok(())
+        } else {
+            self.announce(Vec::new(), Vec::new()).await
         }
     }
 

@@ -74,7 +74,8 @@ pub(super) struct LocalTree {
 impl LocalTree {
     /// Creates all directories, files and links. The files have no content yet.
     pub fn create(catalog: &dyn Catalog, extraction: &Extraction) -> Result<LocalTree> {
-        let (mut tree, mut inodes) = (None, HashMap::new());
+        let mut tree = None;
+        let mut inodes = HashMap::new();
         catalog.walk(&extraction.path, extraction.snapshot.as_deref(), &mut |item| {
             let tree = match &mut tree {
                 Some(tree) => tree,
@@ -91,10 +92,8 @@ impl LocalTree {
     }
 
     fn begin(extraction: &Extraction, root: &Item) -> Result<LocalTree> {
-        let (from, mut to) = (
-            extraction.path.trim_end_matches('/').to_owned(),
-            extraction.to.clone(),
-        );
+        let from = extraction.path.trim_end_matches('/').to_owned();
+        let mut to = extraction.to.clone();
         let is_tree = matches!(root.kind, Kind::Directory);
         if !is_tree && to.is_dir() {
             to.push(name_of(&from, &root.attributes).1);
@@ -180,7 +179,8 @@ impl LocalTree {
         if whole != unescape(name) {
             self.whole_names.insert(name.to_owned(), whole);
         }
-        let (local, position) = (self.local(&path), self.made.len() as u32);
+        let local = self.local(&path);
+        let position = self.made.len() as u32;
         if let Some(first) = inodes
             .get(&inode)
             .filter(|first| self.made[**first as usize].attributes == attributes)
@@ -213,7 +213,8 @@ impl LocalTree {
             }
         }
         inodes.extend((!matches!(kind, Kind::Directory)).then_some((inode, position)));
-        let (path, is_symlink) = (path.into(), matches!(kind, Kind::Symlink(_)));
+        let path = path.into();
+        let is_symlink = matches!(kind, Kind::Symlink(_));
         self.made.push(CreatedEntry {
             path,
             attributes,
@@ -295,10 +296,8 @@ impl LocalTree {
         // after the move.
         let mut moved = Vec::new();
         for (number, made) in std::mem::take(&mut self.made).into_iter().enumerate().rev() {
-            let (local, moves) = (
-                self.local(&made.path),
-                made.path.is_empty() || self.fills && !made.path.contains('/'),
-            );
+            let local = self.local(&made.path);
+            let moves = made.path.is_empty() || self.fills && !made.path.contains('/');
             if moves && local.symlink_metadata().is_ok_and(|found| found.is_dir()) {
                 moved.push(made);
             } else if !damaged.contains(&(number as u32)) {

@@ -28,7 +28,8 @@ pub(super) fn sort_out<T>(
     wanted: &[BundledBlock],
     read: impl Fn(&BundledBlock) -> std::result::Result<T, String>,
 ) -> (Vec<(BundledBlock, T)>, Option<Damage>) {
-    let (mut good, mut damage) = (Vec::with_capacity(wanted.len()), None);
+    let mut good = Vec::with_capacity(wanted.len());
+    let mut damage = None;
     for block in wanted {
         match read(block) {
             Ok(found) => good.push((*block, found)),
@@ -81,7 +82,8 @@ impl BackupLocation {
             progress.moved(all_bytes);
             Ok::<_, Error>((counts, damage))
         });
-        let (mut reports, mut all) = (reports.buffer_unordered(BUNDLES).boxed(), Report::default());
+        let mut reports = reports.buffer_unordered(BUNDLES).boxed();
+        let mut all = Report::default();
         while let Some(((blocks, bytes), damage)) = reports.try_next().await? {
             (all.blocks, all.bytes) = (all.blocks + blocks, all.bytes + bytes);
             all.damage.extend(damage);

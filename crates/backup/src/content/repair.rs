@@ -88,7 +88,8 @@ impl BackupLocation {
             // assume that the cluster still has them.
             let (_, lacking) = index.by_bundle(|_| !lost.is_empty());
             drop((index, lost));
-            let (written, degraded) = (Mutex::new(Vec::new()), AtomicUsize::new(0));
+            let written = Mutex::new(Vec::new());
+            let degraded = AtomicUsize::new(0);
             let take = |blocks| store(files, manifest, blocks, &written, &degraded).boxed();
             let mut report = self
                 .read_blocks(manifest, (bundles, lacking), job.progress, &take)
@@ -116,7 +117,8 @@ async fn place_lost(
     mut blocks: Vec<BundledBlock>,
     takes_shards: bool,
 ) -> Result<Vec<BundledBlock>> {
-    let (mut lost, begun) = (Vec::new(), Instant::now());
+    let mut lost = Vec::new();
+    let begun = Instant::now();
     for ranges in requests(&blocks) {
         let request = PlaceLostBlocksRequest {
             cluster_id: manifest.cluster.clone(),
@@ -161,7 +163,8 @@ async fn check_undisputed(client: &Client, ids: &[u64]) -> Result<()> {
 
 /// Fails unless the DataServers have the space for all replicas and shards of the `lost` blocks.
 async fn check_room(client: &Client, lost: &[BundledBlock]) -> Result<()> {
-    let (mut needed, mut content) = (0, 0);
+    let mut needed = 0;
+    let mut content = 0;
     for blocks in lost.chunks(MAX_LOCATED) {
         let request = LocateBlocksRequest {
             block_ids: blocks.iter().map(|block| block.id).collect(),
@@ -187,7 +190,8 @@ async fn check_room(client: &Client, lost: &[BundledBlock]) -> Result<()> {
 /// together (a block run) stay in one range of up to `MAX_PLACED` blocks, so that the MetaServers can keep them in one
 /// record.
 fn requests(blocks: &[BundledBlock]) -> Vec<Vec<StoredBlocks>> {
-    let (mut requests, mut count) = (Vec::<Vec<StoredBlocks>>::new(), 0);
+    let mut requests = Vec::<Vec<StoredBlocks>>::new();
+    let mut count = 0;
     let together = blocks.chunk_by(|a, b| (a.id + 1, a.written_ms) == (b.id, b.written_ms));
     for blocks in together.flat_map(|blocks| blocks.chunks(MAX_PLACED as usize)) {
         let range = StoredBlocks {

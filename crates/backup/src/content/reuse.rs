@@ -112,7 +112,8 @@ impl BackupLocation {
     /// Assigns existing bundles to the blocks of `draft` where possible. From then on, `lease` protects those bundles
     /// from sweeps.
     pub(super) async fn reuse(&self, lease: &Lease<'_>, new: &Manifest, draft: &mut Draft) -> Result<()> {
-        let (own, cipher) = (new.folder(), self.cipher_of(new)?);
+        let own = new.folder();
+        let cipher = self.cipher_of(new)?;
         let newest = self.offer_earlier(new, draft).await?;
         // Bundles that are newer than the newest backup belong to an interrupted or running backup, so no index lists
         // them. An interrupted step leaves such bundles in the folder of the newest backup.

@@ -204,8 +204,8 @@ impl BackupLocation {
                 .sum::<u64>()
         });
         for (name, _) in sparse {
-            let ((cipher, needed), found) =
-                (&needs.bundles[&name], self.get(&name).await?.unwrap_or_default());
+            let (cipher, needed) = &needs.bundles[&name];
+            let found = self.get(&name).await?.unwrap_or_default();
             let before = found.len();
             // Leave a bundle with a damaged header untouched.
             let Ok(bundle) = Bundle::parse(cipher, &name, found) else {

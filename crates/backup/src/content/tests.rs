@@ -50,7 +50,8 @@ struct Begun<'p> {
 }
 
 async fn begin<'p>(place: &'p BackupLocation, time: i64, blocks: &[u64]) -> Begun<'p> {
-    let (mut state, mut reader) = (Vec::new(), Reader::default());
+    let mut state = Vec::new();
+    let mut reader = Reader::default();
     write_record(&mut state, (1, b"key", b"value"));
     reader.read(&state).unwrap();
     let read = reader.end().unwrap();
@@ -58,17 +59,15 @@ async fn begin<'p>(place: &'p BackupLocation, time: i64, blocks: &[u64]) -> Begu
         format: super::FORMAT,
         ..ContentSummary::default()
     });
-    let (manifest, lease) = (
-        Manifest {
-            content,
-            sequence: place.check_new("a").await.unwrap(),
-            bytes: read.bytes,
-            checksum: format!("{:016x}", read.checksum),
-            state_hash: read.hash.to_string(),
-            ..manifest(time, "a", LOG_INDEX.fetch_add(1, Ordering::Relaxed))
-        },
-        Lease::new(place),
-    );
+    let manifest = Manifest {
+        content,
+        sequence: place.check_new("a").await.unwrap(),
+        bytes: read.bytes,
+        checksum: format!("{:016x}", read.checksum),
+        state_hash: read.hash.to_string(),
+        ..manifest(time, "a", LOG_INDEX.fetch_add(1, Ordering::Relaxed))
+    };
+    let lease = Lease::new(place);
     lease.announce(vec![manifest.folder()], Vec::new()).await.unwrap();
     place.put(&manifest.state(), vec![state.into()]).await.unwrap();
     let mut draft = Draft::default();
@@ -83,7 +82,8 @@ async fn begin<'p>(place: &'p BackupLocation, time: i64, blocks: &[u64]) -> Begu
         });
     }
     place.reuse(&lease, &manifest, &mut draft).await.unwrap();
-    let (mut index, name) = (draft.index, format!("{}/000000", manifest.folder()));
+    let mut index = draft.index;
+    let name = format!("{}/000000", manifest.folder());
     let copied: Vec<_> = index.by_bundle(|_| true).1;
     let bytes = bundle::encode(
         &Cipher::default(),
@@ -166,7 +166,8 @@ async fn a_sweep_leaves_what_a_backup_has_announced_and_frees_the_rest() {
 async fn a_backup_uses_nothing_that_a_sweep_has_announced_or_has_taken_out_of_a_bundle() {
     let (_dir, place) = place();
     let first = begin(&place, 1, &[1, 2]).await.end(&place).await;
-    let (sweep, name) = (Lease::new(&place), format!("{}/000000", first.folder()));
+    let sweep = Lease::new(&place);
+    let name = format!("{}/000000", first.folder());
     sweep.announce(Vec::new(), vec![name.clone()]).await.unwrap();
     let second = begin(&place, 2, &[1]).await;
     assert_eq!(second.copied, [1]);
@@ -232,10 +233,8 @@ async fn nothing_is_freed_while_it_is_unknown_what_a_backup_needs() {
         place.put(&object, vec![sound]).await.unwrap();
     }
     // Replace the manifest with a link loop: listings omit it, but a read does not report it as missing.
-    let (manifest, aside) = (
-        dir.path().join(format!("{}.json", second.name)),
-        dir.path().join("aside"),
-    );
+    let manifest = dir.path().join(format!("{}.json", second.name));
+    let aside = dir.path().join("aside");
     std::fs::rename(&manifest, &aside).unwrap();
     std::os::unix::fs::symlink(&manifest, &manifest).unwrap();
     std::assert_matches!(place.sweep().await, Err(Error::Place { .. }));

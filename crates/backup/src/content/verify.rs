@@ -29,7 +29,8 @@ impl BackupLocation {
         if others.iter().all(|other| other.content.is_none()) {
             return Ok(());
         }
-        let (index, cipher) = (self.index(manifest).await?, self.cipher_of(manifest)?);
+        let index = self.index(manifest).await?;
+        let cipher = self.cipher_of(manifest)?;
         let objects = self.objects(folder(&manifest.folder())).await?;
         let is_damaged = |bundle: &str| Error::damaged(&manifest.name, format!("its bundle {bundle}"));
         for (name, blocks) in index.by_bundle(|_| true).0 {

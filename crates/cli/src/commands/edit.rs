@@ -77,7 +77,8 @@ pub(crate) struct Truncate {
 
 impl Truncate {
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
-        let (files, path) = (files(client, ZERO_BLOCKS), self.path.as_str());
+        let files = files(client, ZERO_BLOCKS);
+        let path = self.path.as_str();
         let size = match files.resize(path, |size| self.size.apply(size), &|_| ()).await {
             Err(TransferError::Meta(Error::NotFound(_))) if self.no_create => None,
             Err(TransferError::Meta(Error::NotFound(_))) => {

@@ -34,9 +34,10 @@ enum Rule {
 }
 
 fn in_words(is_required: bool) -> &'static str {
-    match is_required {
-        true => "Encryption at rest is required.",
-        false => "Encryption at rest is optional, so S3 refuses SSE-S3.",
+    if is_required {
+        "Encryption at rest is required."
+    } else {
+        "Encryption at rest is optional, so S3 refuses SSE-S3."
     }
 }
 
@@ -76,7 +77,8 @@ async fn show(client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         Vec::from_iter(of_meta.chain(data_servers.into_iter().map(|it| (it.id, true, it.encryption))));
     let keys = servers.iter().filter_map(|(.., it)| Some(&*it.as_ref()?.key_id));
     let keys = BTreeSet::from_iter(keys.filter(|id| !id.is_empty()));
-    let (mut rows, mut is_well) = (vec![["SERVER", "ENCRYPTION", "PROBLEM"].map(str::to_owned)], true);
+    let mut rows = vec![["SERVER", "ENCRYPTION", "PROBLEM"].map(str::to_owned)];
+    let mut is_well = true;
     let mut documents = Vec::new();
     for (name, is_known, encryption) in &servers {
         let problem = match encryption {
@@ -132,7 +134,8 @@ pub(crate) struct Encrypt {
 impl Encrypt {
     pub(crate) async fn run(self, out: &mut Output) -> Result<Exit, Failure> {
         minfs_daemon::private::set_umask();
-        let (old, new) = (self.old.clone(), self.new.clone());
+        let old = self.old.clone();
+        let new = self.new.clone();
         // Convert on another thread, so that this thread can still react to a signal.
         let converted =
             tokio::task::spawn_blocking(move || at_rest::convert(&old, &new, &self.encryption_key_file))
@@ -148,10 +151,12 @@ impl Encrypt {
         for warning in converted.warnings {
             out.remark(printable(&format!("warning: {warning}")));
         }
-        let (old, new) = (self.old.to_string_lossy(), self.new.to_string_lossy());
-        let state = match converted.is_old_disabled {
-            true => "is disabled, and still has them",
-            false => "could not be disabled, because its disk takes no write. Never start it again",
+        let old = self.old.to_string_lossy();
+        let new = self.new.to_string_lossy();
+        let state = if converted.is_old_disabled {
+            "is disabled, and still has them"
+        } else {
+            "could not be disabled, because its disk takes no write. Never start it again"
         };
         let line =
             format!("{new} has the data now: start the server there, with the key. {old} {state}: wipe it.");

@@ -35,9 +35,10 @@ pub(crate) struct Erasure {
 struct SchemeArgument(Option<Scheme>);
 
 fn parse(text: &str) -> Result<SchemeArgument, String> {
-    match text.trim().eq_ignore_ascii_case("off") {
-        true => Ok(SchemeArgument(None)),
-        false => text.parse().map(|scheme| SchemeArgument(Some(scheme))),
+    if text.trim().eq_ignore_ascii_case("off") {
+        Ok(SchemeArgument(None))
+    } else {
+        text.parse().map(|scheme| SchemeArgument(Some(scheme)))
     }
 }
 
@@ -78,9 +79,10 @@ impl Erasure {
             );
         }
         lines.extend(of_meta_servers(client).await.filter(|_| scheme.is_some()));
-        lines.push(match name == status.scheme {
-            true => "It was so already: nothing was changed.".to_owned(),
-            false => "Files follow in the background: `minfs erasure` shows how far they are.".to_owned(),
+        lines.push(if name == status.scheme {
+            "It was so already: nothing was changed.".to_owned()
+        } else {
+            "Files follow in the background: `minfs erasure` shows how far they are.".to_owned()
         });
         out.result(&json!({"scheme": scheme.map(|_| name)}), lines.join("\n"));
         Ok(Exit::Ok)
@@ -97,7 +99,8 @@ async fn lacks_space(
     if status.scheme.is_empty() {
         return Ok(None);
     }
-    let (mut progress, begun) = (status.progress, Instant::now());
+    let mut progress = status.progress;
+    let begun = Instant::now();
     while progress.is_none() && begun.elapsed() < client.timeout() {
         tokio::time::sleep(Duration::from_millis(200)).await;
         progress = client.erasure_coding().await?.progress;
@@ -150,10 +153,8 @@ async fn lacks_space(
 
 /// Returns a warning if the scheme `name` tolerates fewer failed zones, hosts or disks than replication does.
 fn survives_less(status: &GetErasureCodingResponse, name: &str) -> Option<String> {
-    let (replicas, new) = (
-        status.replicas.as_ref()?,
-        status.schemes.iter().find(|known| known.scheme == name)?,
-    );
+    let replicas = status.replicas.as_ref()?;
+    let new = status.schemes.iter().find(|known| known.scheme == name)?;
     let is_less = new.zones < replicas.zones || new.hosts < replicas.hosts || new.disks < replicas.disks;
     is_less.then(|| {
         format!(
@@ -268,7 +269,8 @@ pub(crate) fn saved(progress: &CodingProgress) -> u64 {
 }
 
 fn print_progress(out: &mut Output, progress: &CodingProgress) {
-    let (coded, stored) = (human(progress.coded_bytes), human(progress.stored_bytes));
+    let coded = human(progress.coded_bytes);
+    let stored = human(progress.stored_bytes);
     out.line(format!(
         "coded     {coded} of {stored}, in {} of shards",
         human(progress.shard_bytes)

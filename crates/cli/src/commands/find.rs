@@ -120,10 +120,10 @@ pub(crate) fn with_two_dashes(words: &[OsString]) -> Option<Vec<OsString>> {
 }
 
 fn name(pattern: &str) -> Result<Regex, String> {
-    match pattern.contains('/') {
-        true => Err("a name has no slash: give the directory as PATH".to_owned()),
-        false => whole(&translate(pattern, "[^/]*")?),
+    if pattern.contains('/') {
+        return Err("a name has no slash: give the directory as PATH".to_owned());
     }
+    whole(&translate(pattern, "[^/]*")?)
 }
 
 /// Compiles the pattern of `--iname`. The result must be matched against lowercased names.
@@ -194,7 +194,8 @@ impl Find {
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let client = self.at.client(client).await?;
         let paths = glob::expand_or_root(&client, &self.paths).await?;
-        let (mut printer, mut all) = (Printer::new(self.long, Units::default(), out), Vec::new());
+        let mut printer = Printer::new(self.long, Units::default(), out);
+        let mut all = Vec::new();
         let mut print = |entries: Vec<ListingRow>| {
             match (out.json(), self.print0) {
                 (true, _) => all.extend(entries),
@@ -203,15 +204,17 @@ impl Find {
                     .for_each(|entry| out.text(&format!("{}\0", entry.path))),
                 (false, false) => printer.print(out, &entries, |entry| &entry.path),
             }
-            match out.closed() {
-                true => ControlFlow::Break(()),
-                false => ControlFlow::Continue(()),
+            if out.closed() {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
             }
         };
         for path in paths {
-            let node = match path.ends_with('/') {
-                true => client.stat(&path).await?,
-                false => client.stat_link(&path).await?,
+            let node = if path.ends_with('/') {
+                client.stat(&path).await?
+            } else {
+                client.stat_link(&path).await?
             };
             let enters = self.enters(&node, 0);
             if self.passes(name_of(&path), &node, 0)
@@ -241,7 +244,8 @@ impl Find {
         directory: String,
         depth: u32,
     ) -> Result<(Vec<ListingRow>, Vec<(String, u32)>), Error> {
-        let (mut found, mut below) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut below = Vec::new();
         let mut pages = client.pages(&directory, "")?;
         loop {
             let nodes = match pages.next().await {

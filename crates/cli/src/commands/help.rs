@@ -87,9 +87,10 @@ impl Completions {
         let mut script = Vec::new();
         clap_complete::generate(*shell, &mut command, program, &mut script);
         let script = String::from_utf8_lossy(&script);
-        match out.json() {
-            true => out.document(&serde_json::json!({ "script": script })),
-            false => out.text(&script),
+        if out.json() {
+            out.document(&serde_json::json!({ "script": script }));
+        } else {
+            out.text(&script);
         }
         Ok(Exit::Ok)
     }

@@ -105,12 +105,12 @@ impl Host {
             port: 1,
         }
         .is_unspecified();
-        match is_unspecified || id.starts_with('.') || [CA, ADMINISTRATOR].contains(&id.as_str()) {
-            true => Err(Failure::Usage(format!(
+        if is_unspecified || id.starts_with('.') || [CA, ADMINISTRATOR].contains(&id.as_str()) {
+            return Err(Failure::Usage(format!(
                 "{text} cannot be a host here: use its full name or its IP address"
-            ))),
-            false => Ok(Self { address, id }),
+            )));
         }
+        Ok(Self { address, id })
     }
 
     /// Returns the name for one of this host's certificates. Uses `host<N>` instead of the id if the name would exceed
@@ -140,7 +140,8 @@ struct ClusterLayout<'a> {
 
 impl InitCluster {
     pub(crate) fn run(&self, out: &mut Output) -> Result<Exit, Failure> {
-        let (hosts, disks) = (self.hosts()?, self.disks()?);
+        let hosts = self.hosts()?;
+        let disks = self.disks()?;
         let s3_listen = self
             .s3_listen
             .as_deref()
@@ -152,7 +153,8 @@ impl InitCluster {
         let encryption = self.encryption(&grown)?;
         let grown = Vec::from_iter(grown.iter().map(|dir| at_rest::data_in(dir)));
         let former = (!grown.is_empty()).then(|| Former::read(&grown)).transpose()?;
-        let (dir, failed) = (&self.dir, |error| local_failure(&self.dir, error));
+        let dir = &self.dir;
+        let failed = |error| local_failure(&self.dir, error);
         if fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some()) {
             let message = format!(
                 "{} is not empty, and may have the CA of a cluster: choose another --dir",
@@ -190,7 +192,8 @@ impl InitCluster {
             && rustix::process::geteuid().is_root()
             && Path::new("/run/systemd/system").exists();
         print(out, dir, &plan.hosts, installs);
-        let (further, disks) = (plan.hosts.len() - 1, plan.disks.len().max(1));
+        let further = plan.hosts.len() - 1;
+        let disks = plan.disks.len().max(1);
         if let Some(line) = plan
             .former
             .as_ref()
@@ -245,13 +248,13 @@ impl InitCluster {
         if let Some(twice) = hosts.iter().find(|host| !seen.insert(&host.id)) {
             return Err(Failure::Usage(format!("{} is there twice", twice.address)));
         }
-        match hosts.len() < self.metaservers.into() {
-            true => Err(Failure::Usage(format!(
+        if hosts.len() < self.metaservers.into() {
+            return Err(Failure::Usage(format!(
                 "{} MetaServers need as many hosts. For one machine, use `minfs server`",
                 self.metaservers
-            ))),
-            false => Ok(hosts),
+            )));
         }
+        Ok(hosts)
     }
 
     fn disks(&self) -> Result<Vec<String>, Failure> {
@@ -302,7 +305,8 @@ impl ClusterLayout<'_> {
 
     fn config(&self) -> String {
         let peer = |id: &str, Host { address: host, .. }: &Host, offset: u16| {
-            let (raft, grpc) = (addresses::RAFT + offset, addresses::META_SERVER + offset);
+            let raft = addresses::RAFT + offset;
+            let grpc = addresses::META_SERVER + offset;
             format!("    - {{ id: \"{id}\", raft_addr: \"{host}:{raft}\", grpc_addr: \"{host}:{grpc}\" }}\n")
         };
         let former = self.former.iter().flat_map(Former::running);
@@ -325,7 +329,9 @@ impl ClusterLayout<'_> {
 
     fn write_host(&self, number: usize) -> Result<(), Failure> {
         let host = &self.hosts[number];
-        let (dir, servers, address) = (self.dir.join(&host.id), self.servers(), &host.address);
+        let dir = self.dir.join(&host.id);
+        let servers = self.servers();
+        let address = &host.address;
         let setting = |name: &str, text: String| write(&dir.join("etc/minfs").join(name), &text);
         let unit = |name: &str, text| write(&dir.join("systemd").join(name), text);
         // This closure issues a certificate for one server of this host, and returns the certificate's name.
@@ -339,7 +345,8 @@ impl ClusterLayout<'_> {
             issue(role, suffix).map(|name| format!("MINFS_SECURITY_DIR=/etc/minfs/security/{name}\n"))
         };
         unit("minfs-servers.target", SERVERS)?;
-        let (former, mut units) = (self.former.as_ref().filter(|_| number == 0), Vec::new());
+        let former = self.former.as_ref().filter(|_| number == 0);
+        let mut units = Vec::new();
         if number < self.metaservers {
             setting("config.yaml", self.config())?;
         }
@@ -364,10 +371,8 @@ impl ClusterLayout<'_> {
         }
         setting("dataserver.env", common)?;
         for (disk, instance) in (1..).zip(&self.disks).filter(|_| former.is_none()) {
-            let (port, own) = (
-                addresses::DATA_SERVER + disk - 1,
-                certificate(Role::DataServer, &format!("-disk{disk}"))?,
-            );
+            let port = addresses::DATA_SERVER + disk - 1;
+            let own = certificate(Role::DataServer, &format!("-disk{disk}"))?;
             setting(
                 &format!("dataserver@{instance}.env"),
                 format!("PORT={port}\n{own}"),
@@ -375,7 +380,8 @@ impl ClusterLayout<'_> {
             unit("dataserver@.service", DATA_SERVER_OF_DISK)?;
             units.push(format!("dataserver@{instance}.service"));
         }
-        let (listen, own) = (self.s3_listen_of(host), certificate(Role::Gateway, "-s3")?);
+        let listen = self.s3_listen_of(host);
+        let own = certificate(Role::Gateway, "-s3")?;
         let key = self.former.as_ref().map(|former| former.write_key(&dir));
         let key = key.transpose()?.unwrap_or_default();
         let kept = former.map(|_| grow::gateway_variables()).unwrap_or_default();
@@ -396,7 +402,8 @@ impl ClusterLayout<'_> {
     /// Returns the listen address of the host's S3 gateway. By default it is a loopback address for a loopback host,
     /// and all interfaces otherwise.
     fn s3_listen_of(&self, host: &Host) -> String {
-        let (host, port) = (host.address.as_str(), addresses::S3);
+        let host = host.address.as_str();
+        let port = addresses::S3;
         let default = || std::net::SocketAddr::new(HostPort { host, port }.listen_ip(), port).to_string();
         self.s3_listen.clone().unwrap_or_else(default)
     }
@@ -449,7 +456,8 @@ fn print(out: &mut Output, dir: &Path, hosts: &[Host], has_first: bool) {
     let quoted = |path: String| printable(&minfs_daemon::shell::quoted(&path));
     out.summary("Install the package on each host. Then:\n");
     for Host { address, id } in &hosts[has_first.into()..] {
-        let (dir, host) = (quoted(path(id)), address.trim_matches(['[', ']']));
+        let dir = quoted(path(id));
+        let host = address.trim_matches(['[', ']']);
         out.summary(format!(
             "  scp -rp {dir} root@{address}: && ssh root@{host} ./{id}/install.sh"
         ));

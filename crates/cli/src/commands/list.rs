@@ -75,12 +75,14 @@ impl Ls {
         printer: &mut Printer,
         paths: &[String],
     ) -> Result<Exit, Failure> {
-        let (mut entries, mut directories) = (Vec::new(), Vec::new());
+        let mut entries = Vec::new();
+        let mut directories = Vec::new();
         for path in paths {
             let entry = ListingRow::new(path.clone(), client.stat_link(path).await?, client.moment());
-            match entry.kind == Kind::Directory && !self.directory {
-                true => directories.push(path),
-                false => entries.push(entry),
+            if entry.kind == Kind::Directory && !self.directory {
+                directories.push(path);
+            } else {
+                entries.push(entry);
             }
         }
         if out.json() {
@@ -256,9 +258,10 @@ async fn list_deleted(client: &Client, out: &mut Output, path: &str, long: bool)
     for (entry, until, caller) in entries {
         let slash = if entry.kind == Kind::Directory { "/" } else { "" };
         let name = format!("{}{slash}", entry.name);
-        out.line(printable(&match long {
-            true => format!("{until} {caller} {name}"),
-            false => name,
+        out.line(printable(&if long {
+            format!("{until} {caller} {name}")
+        } else {
+            name
         }));
     }
     Ok(Exit::Ok)

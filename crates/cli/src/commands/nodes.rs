@@ -108,9 +108,10 @@ impl Rm {
         let recursive = self.recursive;
         let delete = |path: String| {
             let target = Some(target(&path)?);
-            let operation = match self.forever {
-                true => Operation::DeleteForever(v1::DeleteForever { target, recursive }),
-                false => Operation::Delete(v1::Delete { target, recursive }),
+            let operation = if self.forever {
+                Operation::DeleteForever(v1::DeleteForever { target, recursive })
+            } else {
+                Operation::Delete(v1::Delete { target, recursive })
             };
             Ok((path, operation))
         };
@@ -177,9 +178,10 @@ impl Rm {
                 Err(refusals::not_empty(path).into())
             }
             Err(missing @ Error::NotFound(_)) if self.forever => {
-                match client.newest_versions(path, 1).await?.is_empty() {
-                    true => Err(missing),
-                    false => Ok(()),
+                if client.newest_versions(path, 1).await?.is_empty() {
+                    Err(missing)
+                } else {
+                    Ok(())
                 }
             }
             found => found.map(drop),
@@ -210,9 +212,10 @@ pub(crate) struct Ln {
 
 impl Ln {
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
-        let there = match self.no_dereference {
-            true => client.stat_link(&self.link).await,
-            false => client.stat(&self.link).await,
+        let there = if self.no_dereference {
+            client.stat_link(&self.link).await
+        } else {
+            client.stat(&self.link).await
         };
         let path = match there {
             Ok(node) if node.kind() == Kind::Directory => join(&self.link, name_of(&self.to)),

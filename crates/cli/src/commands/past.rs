@@ -78,7 +78,8 @@ impl Log {
         let versions = minfs_client::tree::history(client, &clean(&self.path)?).await?;
         if out.json() {
             let versions = versions.into_iter().filter_map(|version| {
-                let (until, ended_by) = (version.until, version.ended_by());
+                let until = version.until;
+                let ended_by = version.ended_by();
                 let node = version.node?;
                 let since = Moment::of_change(node.version);
                 let mut document = json!(ListingRow::new(self.path.clone(), node, Moment::PRESENT));

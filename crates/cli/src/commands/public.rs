@@ -52,9 +52,10 @@ impl Public {
         if self.on && node.as_ref().is_some_and(|node| node.kind() == Kind::Symlink) {
             return Err(Error::InvalidArgument(format!("a symbolic link is never public: {path}")).into());
         }
-        let bucket = match is_switched {
-            true => Bucket::switch(client, &bucket, &key, self.on).await?,
-            false => Bucket::at(client, &bucket).await?,
+        let bucket = if is_switched {
+            Bucket::switch(client, &bucket, &key, self.on).await?
+        } else {
+            Bucket::at(client, &bucket).await?
         };
         let public = bucket.public(&key, node.as_ref().filter(|_| !is_folder));
         let mut document =
@@ -74,7 +75,8 @@ impl Public {
 }
 
 async fn list(client: &Client, root: &str, out: &mut Output) -> Result<Exit, Failure> {
-    let (mut pages, mut openings) = (client.pages(root, "")?, Vec::new());
+    let mut pages = client.pages(root, "")?;
+    let mut openings = Vec::new();
     while let Some(page) = pages.next().await? {
         for node in page.into_iter().filter(|node| is_bucket_name(&node.name)) {
             openings.extend(Bucket::new(&node.name.clone(), node).openings());

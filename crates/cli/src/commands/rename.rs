@@ -61,9 +61,10 @@ impl Mv {
             if !into && to.ends_with('/') && client.stat_link(&from).await?.kind() != Kind::Directory {
                 return Err(Error::from(refusals::not_a_directory(to)).into());
             }
-            let place = match into {
-                true => join(to, name_of(&clean(&from)?)),
-                false => to.clone(),
+            let place = if into {
+                join(to, name_of(&clean(&from)?))
+            } else {
+                to.clone()
             };
             if clean(&from)? == clean(&place)? {
                 let error = Error::InvalidArgument(format!("{from} and {place} are the same"));

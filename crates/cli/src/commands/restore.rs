@@ -117,7 +117,9 @@ async fn with_advice(client: &Client, path: &str, mut error: Error) -> Error {
 impl Restore {
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let typed = self.to.as_ref().unwrap_or(&self.path);
-        let (from, to, root) = (clean(&self.path)?, clean(typed)?, clean(&self.root)?);
+        let from = clean(&self.path)?;
+        let to = clean(typed)?;
+        let root = clean(&self.root)?;
         let (then, is_done, has_same_content) = if self.at.is_given() {
             (self.at.client(client).await?, false, false)
         } else {
@@ -127,7 +129,8 @@ impl Restore {
             };
             (client.at(undone.at), undone.is_complete, undone.has_same_content)
         };
-        let (mut exposure, mut changes) = (Exposure::default(), Vec::new());
+        let mut exposure = Exposure::default();
+        let mut changes = Vec::new();
         let mut without_quota = Vec::new();
         let observe = |step: &Step| {
             // A missing parent directory is recreated without a quota, because the history does not record whether it
@@ -145,9 +148,10 @@ impl Restore {
                 (false, _) => {}
             }
         };
-        let mut summary = match is_done {
-            true => Summary::default(),
-            false => self.walk(&then, &from, &to, observe).await?,
+        let mut summary = if is_done {
+            Summary::default()
+        } else {
+            self.walk(&then, &from, &to, observe).await?
         };
         if is_done || from != to {
             let is_tree = then.stat_link(&from).await.is_ok_and(|node| is_folder(&node));
@@ -275,15 +279,16 @@ impl Restore {
                 "already exists: {to}; choose another place with --to, rename what is there, or restore over the original with --in-place"
             )));
         }
-        let mode = match from == to {
-            true => Mode::Restore {
+        let mode = if from == to {
+            Mode::Restore {
                 deletes: self.delete,
                 stand_ins: self.stand_ins || !self.in_place,
-            },
-            false => Mode::Copy {
+            }
+        } else {
+            Mode::Copy {
                 replaces: false,
                 merges: false,
-            },
+            }
         };
         let mut plan = Plan::new(then, from, to, mode);
         if !self.no_verify {
@@ -301,9 +306,10 @@ impl Restore {
         };
         // If nothing at all was restored, and `--in-place` was not given, return a failure as an error instead of as a
         // partial result.
-        match summary.created + summary.replaced == 0 && !self.in_place {
-            true => summary.into_result(),
-            false => Ok(summary),
+        if summary.created + summary.replaced == 0 && !self.in_place {
+            summary.into_result()
+        } else {
+            Ok(summary)
         }
     }
 }

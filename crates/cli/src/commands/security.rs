@@ -185,13 +185,14 @@ fn issue(
 }
 
 fn print(out: &mut Output, identity: &Identity, dir: &Path) {
-    match out.json() {
-        true => out.document(&json!({
+    if out.json() {
+        out.document(&json!({
             "role": identity.role.as_str(),
             "name": identity.name,
             "dir": dir,
-        })),
-        false => out.line(format!("{identity}: {}", dir.display())),
+        }));
+    } else {
+        out.line(format!("{identity}: {}", dir.display()));
     }
 }
 
@@ -201,14 +202,15 @@ fn print_revoked(out: &mut Output, revoked: &Revoked, dir: &Path) {
         certificates,
         may_have_more,
     } = revoked;
-    match out.json() {
-        true => out.document(&json!({
+    if out.json() {
+        out.document(&json!({
             "role": identity.role.as_str(),
             "name": identity.name,
             "certificates": certificates,
             "may_have_more": may_have_more,
-        })),
-        false => out.line(format!("{identity}: {certificates} revoked")),
+        }));
+    } else {
+        out.line(format!("{identity}: {certificates} revoked"));
     }
     let list = dir.join("crl.pem");
     out.remark(format!("copy {} to all servers and clients", list.display()));

@@ -160,9 +160,10 @@ impl ServerArguments {
             }
             (dirs, _) => dirs,
         };
-        match self.as_disk {
-            true => Ok(typed.to_vec()),
-            false => directories_of(typed, "--data"),
+        if self.as_disk {
+            Ok(typed.to_vec())
+        } else {
+            directories_of(typed, "--data")
         }
     }
 
@@ -241,10 +242,10 @@ fn hosts(list: &str) -> Result<String, String> {
         }
     };
     let hosts = split_list(list).map(host).collect::<Result<Vec<_>, _>>()?;
-    match hosts.is_empty() && !list.is_empty() {
-        true => Err("it names no host".to_owned()),
-        false => Ok(hosts.join(",")),
+    if hosts.is_empty() && !list.is_empty() {
+        return Err("it names no host".to_owned());
     }
+    Ok(hosts.join(","))
 }
 
 /// The absolute paths of the directories that were typed after `option`.
@@ -257,7 +258,8 @@ pub(super) fn directories_of(typed: &[PathBuf], option: &str) -> Result<Vec<Path
         let overlaps =
             |other: &&PathBuf| real(other).starts_with(real(&path)) || real(&path).starts_with(real(other));
         if let Some(other) = all.iter().find(overlaps) {
-            let (other, path) = (other.display(), path.display());
+            let other = other.display();
+            let path = path.display();
             return Err(format!(
                 "{other} and {path} are the same directory, or inside each other ({option})"
             ));
@@ -289,7 +291,8 @@ fn expanded(path: &Path) -> Vec<PathBuf> {
         let (before, rest) = path.to_str()?.split_once('{')?;
         let (range, behind) = rest.split_once('}')?;
         let (first, last) = range.split_once("...").or_else(|| range.split_once(".."))?;
-        let (numbers, width) = (first.parse::<usize>().ok()?..=last.parse().ok()?, first.len());
+        let numbers = first.parse::<usize>().ok()?..=last.parse().ok()?;
+        let width = first.len();
         let paths = numbers
             .take(MAX_DISKS + 1)
             .map(|number| PathBuf::from(format!("{before}{number:0width$}{behind}")));
@@ -333,7 +336,8 @@ pub(crate) struct ReplaceDisk {
 
 impl ReplaceDisk {
     pub(crate) fn run(&self, out: &mut Output) -> Result<Exit, Failure> {
-        let (dir, failed) = (&self.dir, |error| local_failure(&self.dir, error));
+        let dir = &self.dir;
+        let failed = |error| local_failure(&self.dir, error);
         let whole = std::path::absolute(dir).map_err(failed)?;
         minfs_daemon::mounts::check_mounted(&whole).map_err(Error::FailedPrecondition)?;
         minfs_daemon::durable::create_dir_all(dir).map_err(failed)?;
@@ -357,11 +361,10 @@ impl ReplaceDisk {
             !dir.join(NEW_DISK).exists()
         });
         let shown = dir.to_string_lossy();
-        let line = match is_taken {
-            true => "is used now. `minfs fsck` shows when the server has filled it.",
-            false => {
-                "is marked as new, but no server has taken it. If one runs, its output says why. Is this its --data, may its account write there, and can the disk encrypt if it must?"
-            }
+        let line = if is_taken {
+            "is used now. `minfs fsck` shows when the server has filled it."
+        } else {
+            "is marked as new, but no server has taken it. If one runs, its output says why. Is this its --data, may its account write there, and can the disk encrypt if it must?"
         };
         out.result(
             &json!({"dir": shown, "taken": is_taken}),

@@ -64,7 +64,8 @@ impl Share {
         profile: &Profile,
         out: &mut Output,
     ) -> Result<Exit, Failure> {
-        let (path, root) = (clean(&self.path)?, clean(&self.root)?);
+        let path = clean(&self.path)?;
+        let root = clean(&self.root)?;
         let node = content::files(client, 1).stat_file(&path).await?;
         if node.extended.get(ATTRIBUTES).is_some_and(|it| is_sealed(it)) {
             let why = format!("{path} is encrypted with a customer's key (SSE-C), which a link cannot carry");
@@ -72,7 +73,8 @@ impl Share {
         }
         let object = object_of(&path, &root)?;
         let (endpoint, key) = self.gateway(client, profile).await?;
-        let ((mut scheme, host), now) = (endpoint.parts(), Utc::now());
+        let (mut scheme, host) = endpoint.parts();
+        let now = Utc::now();
         let link = Link {
             host,
             object: &object,

@@ -85,7 +85,8 @@ impl Startup {
         Box::pin(async move {
             // Fail fast on a full disk. Otherwise each change would wait for its whole timeout, and delay access to the
             // stored files for that long.
-            let (client, problems) = (&client.failing_when_full(true), self.problems.clone());
+            let client = &client.failing_when_full(true);
+            let problems = self.problems.clone();
             let set = |subject, now: Vec<String>| {
                 let new = problems.set(subject, now.iter().map(|it| printable(it)).collect());
                 new.iter().for_each(|it| say(&format!("warning: {it}")));

@@ -32,9 +32,10 @@ pub(crate) struct Stat {
 impl Stat {
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let client = self.at.client(client).await?;
-        let node = match self.dereference {
-            true => client.stat(&self.path).await?,
-            false => client.stat_link(&self.path).await?,
+        let node = if self.dereference {
+            client.stat(&self.path).await?
+        } else {
+            client.stat_link(&self.path).await?
         };
         let clean = clean(&self.path)?;
         let entry = ListingRow::new(clean, node.clone(), client.moment());
@@ -72,7 +73,9 @@ impl Stat {
 /// Returns the erasure coding scheme of a file, judging by its first page of blocks. Returns `None` if none of these
 /// blocks is erasure-coded, or if the user may not read the file.
 async fn scheme_of(client: &Client, path: &str, node: &Node) -> Option<Scheme> {
-    (node.kind() == Kind::File && node.size > 0).then_some(())?;
+    if node.kind() != Kind::File || node.size == 0 {
+        return None;
+    }
     let files = Files::new(client.clone(), TransferOptions::default());
     let opened = files.open_paged(path).await.ok()?;
     let extents = opened.blocks().iter().flat_map(|block| &block.extents);
@@ -130,7 +133,8 @@ fn print_stat(
     field("owner", Accounts::read().owner(entry.uid, entry.gid));
     field("since", since.to_owned());
     if let Some(scheme) = scheme {
-        let (data, parity) = (scheme.data(), scheme.parity());
+        let data = scheme.data();
+        let parity = scheme.parity();
         field(
             "erasure",
             format!("{scheme}: {data} data shards and {parity} parity for each block"),
@@ -183,7 +187,8 @@ fn lock(node: &Node, time: impl Fn(i64) -> String) -> BTreeMap<&'static str, Str
         RetentionMode::Governance => "governance".to_owned(),
         RetentionMode::Compliance => "compliance".to_owned(),
     };
-    let (mut fields, object) = (BTreeMap::new(), node.object_lock.unwrap_or_default());
+    let mut fields = BTreeMap::new();
+    let object = node.object_lock.unwrap_or_default();
     if let Some(retention) = object.retention {
         fields.extend([
             ("mode", name(retention.mode())),

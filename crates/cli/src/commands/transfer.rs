@@ -70,9 +70,12 @@ impl Put {
         progress.expect(content.size.unwrap_or(0));
         progress.name(&printable(&path));
         let is_pipe = content.size.is_none();
-        let moved = |bytes| match is_pipe {
-            true => progress.moved_from_pipe(bytes),
-            false => progress.moved(bytes),
+        let moved = |bytes| {
+            if is_pipe {
+                progress.moved_from_pipe(bytes)
+            } else {
+                progress.moved(bytes)
+            }
         };
         let files = self.blocks.files(client);
         let stored = files.put_to(content, &to, &moved).await;
@@ -101,10 +104,10 @@ impl Put {
 }
 
 fn refuse_existing(exists: bool, path: &str) -> Result<(), Error> {
-    match exists {
-        true => Err(Error::AlreadyExists(format!("already exists: {path}"))),
-        false => Ok(()),
+    if exists {
+        return Err(Error::AlreadyExists(format!("already exists: {path}")));
     }
+    Ok(())
 }
 
 /// Decides where to upload `local`: to `remote` itself, or into `remote` if that is a directory. Returns the final
@@ -176,9 +179,10 @@ impl Get {
         let into = tokio::fs::metadata(&self.local)
             .await
             .is_ok_and(|there| there.is_dir());
-        let local = match into {
-            true => local.held().map_err(|error| local_failure(&self.local, error))?,
-            false => local,
+        let local = if into {
+            local.held().map_err(|error| local_failure(&self.local, error))?
+        } else {
+            local
         };
         let document = match &remotes[..] {
             [remote] if into => self.fetch(&files, out, remote, &file_in(&local, remote)?).await?,
@@ -199,7 +203,9 @@ impl Get {
     /// Downloads several files into a directory. Continues after a failed file, unless the cluster is unavailable.
     /// Returns the exit code of the first failure.
     async fn fetch_all(&self, files: &Files, out: &mut Output, remotes: &[String], into: &LocalPath) -> Exit {
-        let (mut documents, mut failed, mut first) = (Vec::new(), Vec::new(), None);
+        let mut documents = Vec::new();
+        let mut failed = Vec::new();
+        let mut first = None;
         let mut made = HashMap::new();
         for remote in remotes {
             let fetched = async {
@@ -261,7 +267,8 @@ impl Get {
         let fetched = download(files, remote, to, Preserve::Time, &|bytes| progress.moved(bytes)).await;
         let rate = progress.finish(fetched.as_ref().map_or(0, |fetched| fetched.size));
         let fetched = fetched?;
-        let (shown, size) = (local.to_string_lossy(), fetched.size);
+        let shown = local.to_string_lossy();
+        let size = fetched.size;
         if !out.json() {
             if !fetched.verified {
                 out.note(printable(&format!("{remote}: {UNVERIFIED}")));

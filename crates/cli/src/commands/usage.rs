@@ -60,9 +60,10 @@ impl Du {
                 });
             }
             for Total { path, bytes, files } in totals {
-                match out.json() {
-                    true => documents.push(json!({"path": path, "bytes": bytes, "files": files})),
-                    false => out.line(printable(&format!("{:<7} {path}", self.units.show(bytes)))),
+                if out.json() {
+                    documents.push(json!({"path": path, "bytes": bytes, "files": files}));
+                } else {
+                    out.line(printable(&format!("{:<7} {path}", self.units.show(bytes))));
                 }
             }
         }
@@ -178,10 +179,8 @@ impl Df {
         ];
         let mut rows: Vec<[String; 3]> = rows.iter().map(|row| row.map(str::to_owned)).collect();
         rows.extend(coded.map(|coded| {
-            let (shards, saved) = (
-                self.units.show(coded.shard_bytes),
-                self.units.show(erasure::saved(&coded)),
-            );
+            let shards = self.units.show(coded.shard_bytes);
+            let saved = self.units.show(erasure::saved(&coded));
             let about = format!("of both are erasure-coded, in {shards} of shards; that saves {saved}");
             ["coded".to_owned(), self.units.show(coded.coded_bytes), about]
         }));
@@ -216,9 +215,10 @@ pub(crate) struct QuotaOfDirectory {
 pub(crate) struct Limit(pub(crate) Option<u64>);
 
 pub(crate) fn limit(text: &str) -> Result<Limit, String> {
-    match text.eq_ignore_ascii_case("none") {
-        true => Ok(Limit(None)),
-        false => parse_bytes(text).map(|number| Limit(Some(number))),
+    if text.eq_ignore_ascii_case("none") {
+        Ok(Limit(None))
+    } else {
+        parse_bytes(text).map(|number| Limit(Some(number)))
     }
 }
 

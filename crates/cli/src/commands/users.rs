@@ -384,10 +384,8 @@ async fn list(client: &Client, out: &mut Output) -> Result<Exit, Failure> {
             .map(|grant| format!("{} {}", grants::word(grant.right()), grant.path))
             .chain(user.may_back_up.then(|| "backup /".to_owned()));
         let keys = user.keys.iter().map(|key| key.id.clone());
-        let (grants, keys) = (
-            grants.collect::<Vec<_>>().join(", "),
-            keys.collect::<Vec<_>>().join(", "),
-        );
+        let grants = grants.collect::<Vec<_>>().join(", ");
+        let keys = keys.collect::<Vec<_>>().join(", ");
         let or_none = |text: String| {
             if text.is_empty() {
                 "-".to_owned()

@@ -45,7 +45,8 @@ pub(crate) struct Watch {
 
 impl Watch {
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
-        let (inode, mut checked) = (client.stat(&self.path).await?.inode, Instant::now());
+        let inode = client.stat(&self.path).await?.inode;
+        let mut checked = Instant::now();
         let mut watch = client.watch(&self.path).await?;
         // A script can wait for this line to be sure that the watch has begun.
         print_error(&printable(&format!("watching {}", self.path)));
@@ -87,13 +88,13 @@ impl Watch {
                         .filter(|it| !it.path.split('/').any(|name| name == UPLOADS || name == EVENTS))
                     {
                         waiting.remove(&changed.path);
-                        match changed.node.as_ref().is_some_and(may_be_partial) && waiting.len() < MAX_WAITING
-                        {
-                            true => drop(
+                        if changed.node.as_ref().is_some_and(may_be_partial) && waiting.len() < MAX_WAITING {
+                            drop(
                                 waiting
                                     .insert(changed.path.clone(), (Instant::now(), Instant::now() + QUIET.0)),
-                            ),
-                            false => self.print(&changed.path, changed.node.as_ref(), watch.moment(), out),
+                            );
+                        } else {
+                            self.print(&changed.path, changed.node.as_ref(), watch.moment(), out);
                         }
                     }
                 }

@@ -98,9 +98,10 @@ impl<'a> Batch<'a> {
     /// [`Failure::Client`] if the cluster does not answer.
     pub(crate) async fn add(&mut self, path: String, operation: Operation) -> Result<(), Failure> {
         self.waiting.push((path, operation));
-        match self.waiting.len() < MAX_CHANGES {
-            true => Ok(()),
-            false => self.send().await,
+        if self.waiting.len() < MAX_CHANGES {
+            Ok(())
+        } else {
+            self.send().await
         }
     }
 

@@ -143,13 +143,13 @@ impl Profile {
         let tls = Tls::open(&settings);
         let tls = tls.map_err(|error| Failure::Usage(format!("{error} (--security-dir)")))?;
         // Report an expired certificate here, because the servers would close the connection without an explanation.
-        match tls.expires().is_some_and(|end| end < SystemTime::now()) {
-            true => Err(Failure::Usage(format!(
+        if tls.expires().is_some_and(|end| end < SystemTime::now()) {
+            return Err(Failure::Usage(format!(
                 "your certificate in {} has expired: ask for a new one",
                 settings.dir.display()
-            ))),
-            false => Ok(tls),
+            )));
         }
+        Ok(tls)
     }
 }
 

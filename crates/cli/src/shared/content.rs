@@ -53,9 +53,10 @@ pub(crate) async fn open_named(local: &Path) -> Result<Content, Failure> {
         let input = super::stdin::for_data().map_err(|error| local_failure(local, error))?;
         return Ok(Content::new(Box::new(input), None, "the input"));
     }
-    match is_stream(local).await {
-        true => open_stream(local).await,
-        false => Ok(Content::open(local).await?),
+    if is_stream(local).await {
+        open_stream(local).await
+    } else {
+        Ok(Content::open(local).await?)
     }
 }
 

@@ -169,7 +169,8 @@ pub(crate) fn print_failure(done: Result<Exit, Failure>, out: &mut Output) -> Ex
 
 /// Waits for SIGTERM, and for SIGINT unless the interactive shell handles it.
 pub(crate) async fn wait_for_signal(interactive: bool) -> Exit {
-    let (interrupt, terminate) = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()));
+    let interrupt = signal(SignalKind::interrupt());
+    let terminate = signal(SignalKind::terminate());
     let (Ok(mut interrupt), Ok(mut terminate)) = (interrupt, terminate) else {
         // Without handlers these signals end the process anyway.
         return std::future::pending().await;

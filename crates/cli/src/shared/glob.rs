@@ -121,7 +121,8 @@ struct Pattern {
 
 impl Pattern {
     fn parse(text: &str) -> Self {
-        let (mut prefix, mut rest) = (String::new(), text.chars());
+        let mut prefix = String::new();
+        let mut rest = text.chars();
         let is_literal = loop {
             match rest.next() {
                 None => break true,

@@ -53,7 +53,8 @@ pub(crate) struct ListingRow {
 impl ListingRow {
     /// Builds the output entry for `node`, which was read as of the time `at`.
     pub(crate) fn new(path: String, node: Node, at: Moment) -> Self {
-        let (kind, (letter, special)) = (node.kind(), type_of(&node));
+        let kind = node.kind();
+        let (letter, special) = type_of(&node);
         let device = || format!("{}:{}", major(node.device), minor(node.device));
         Self {
             name: name_of(&path).to_string(),

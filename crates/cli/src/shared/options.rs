@@ -21,9 +21,10 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 
 /// Parses an argument that names a server by id or address. A URL is converted to `host:port`.
 pub(crate) fn server_name(text: &str) -> Result<String, String> {
-    match text.contains("://") {
-        true => parse_server(text, DATA_SERVER),
-        false => Ok(text.to_owned()),
+    if text.contains("://") {
+        parse_server(text, DATA_SERVER)
+    } else {
+        Ok(text.to_owned())
     }
 }
 

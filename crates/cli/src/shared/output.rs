@@ -78,9 +78,10 @@ impl Output {
 
     /// Prints a result: the document with `--json`, otherwise the line.
     pub(crate) fn result(&mut self, document: &Value, line: impl AsRef<str>) {
-        match self.json() {
-            true => self.document(document),
-            false => self.line(line),
+        if self.json() {
+            self.document(document);
+        } else {
+            self.line(line);
         }
     }
 
@@ -379,9 +380,10 @@ pub(crate) struct Units {
 
 impl Units {
     pub(crate) fn show(self, bytes: u64) -> String {
-        match self.human {
-            true => human(bytes),
-            false => bytes.to_string(),
+        if self.human {
+            human(bytes)
+        } else {
+            bytes.to_string()
         }
     }
 }

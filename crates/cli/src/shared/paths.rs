@@ -45,10 +45,10 @@ pub(crate) const REMOTE: &str = "minfs:";
 
 /// Converts an absolute path to the target of a request. Fails for a relative path.
 pub(crate) fn target(path: &str) -> Result<v1::Target, Error> {
-    match path.starts_with('/') {
-        true => Ok(path.into()),
-        false => Err(Error::InvalidArgument(format!("path is not absolute: {path:?}"))),
+    if !path.starts_with('/') {
+        return Err(Error::InvalidArgument(format!("path is not absolute: {path:?}")));
     }
+    Ok(path.into())
 }
 
 /// Validates and normalizes a path by the same rules as the servers.

@@ -35,7 +35,8 @@ pub(crate) fn whole(regex: &str) -> Result<Regex, String> {
 /// Splits a pattern at each `**`. Also escapes braces and a trailing backslash, which are special to the globset crate
 /// but literal in MinFS patterns.
 fn pieces_of(mut rest: &str) -> Vec<String> {
-    let (mut pieces, mut piece) = (Vec::new(), String::new());
+    let mut pieces = Vec::new();
+    let mut piece = String::new();
     while let Some(first) = rest.chars().next() {
         let behind = &rest[first.len_utf8()..];
         let length = match first {
@@ -70,7 +71,8 @@ fn length_of_set(text: &str) -> Option<usize> {
 /// Converts the `\xNN` byte escapes in a regular expression from the globset crate back into characters. globset
 /// matches single bytes, so `?` would otherwise not match `ü`.
 fn with_characters(regex: &str) -> String {
-    let (mut bytes, mut rest) = (Vec::new(), regex.as_bytes());
+    let mut bytes = Vec::new();
+    let mut rest = regex.as_bytes();
     while let [first, behind @ ..] = rest {
         rest = match (first, behind) {
             (b'\\', [b'x', high, low, behind @ ..]) => {

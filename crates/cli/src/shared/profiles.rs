@@ -39,9 +39,10 @@ impl Profile {
 
     /// Returns these settings, with the missing ones taken from `other`.
     pub(crate) fn or(self, other: Self) -> Self {
-        let (server, etcd) = match self.names_servers() {
-            true => (self.server, self.etcd),
-            false => (other.server, other.etcd),
+        let (server, etcd) = if self.names_servers() {
+            (self.server, self.etcd)
+        } else {
+            (other.server, other.etcd)
         };
         Self {
             server,
@@ -75,9 +76,8 @@ impl Profile {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             text => text.map_err(|error| local_failure(path, error))?,
         };
-        let (document, failed) = (Document::new(&text), |why| {
-            Failure::Usage(format!("{}: {why}", path.display()))
-        });
+        let document = Document::new(&text);
+        let failed = |why| Failure::Usage(format!("{}: {why}", path.display()));
         let mut profile = document
             .parse::<Option<Self>>()
             .map_err(failed)?
@@ -110,9 +110,10 @@ pub(crate) fn secrets_of(file: &Path) -> PathBuf {
 
 /// Reads the profile that `name` selects, which is either a profile name or the path of a file.
 pub(crate) fn read(name: &str, environment: &Environment) -> Result<Profile, Failure> {
-    let path = match name.contains('/') || name.ends_with(".yaml") {
-        true => home::expand(name),
-        false => file_of(name, environment)?,
+    let path = if name.contains('/') || name.ends_with(".yaml") {
+        home::expand(name)
+    } else {
+        file_of(name, environment)?
     };
     Profile::read(&path)?.ok_or_else(|| {
         let path = path.display();

@@ -21,9 +21,10 @@ pub(crate) struct Progress {
 
 impl Progress {
     pub(crate) fn new(out: &Output) -> Self {
-        let bar = match out.json() || out.style().quiet {
-            true => ProgressBar::hidden(),
-            false => ProgressBar::new(0),
+        let bar = if out.json() || out.style().quiet {
+            ProgressBar::hidden()
+        } else {
+            ProgressBar::new(0)
         };
         Self {
             details: out.details(),

@@ -29,9 +29,10 @@ impl RealPaths {
         };
         // This lookup waits until mounts have committed their queued changes to the names in this path. After it, the lookup of each
         // directory can skip the wait, so a mount that writes other files there does not delay the copy.
-        let whole = match follow {
-            true => client.stat(path).await,
-            false => client.stat_link(path).await,
+        let whole = if follow {
+            client.stat(path).await
+        } else {
+            client.stat_link(path).await
         };
         if let Err(error) = whole
             && !error.is_user_mistake()
@@ -39,16 +40,19 @@ impl RealPaths {
             return Err(error);
         }
         let client = &client.lagging();
-        let (mut real, mut rest, mut links) = ("/".to_owned(), parts(path), 0);
+        let mut real = "/".to_owned();
+        let mut rest = parts(path);
+        let mut links = 0;
         while let Some(name) = rest.pop() {
             if name == ".." {
                 real = parent_of(&real).to_owned();
                 continue;
             }
             let next = join(&real, &name);
-            let to = match follow || !rest.is_empty() {
-                true => self.link_at(client, &next).await?,
-                false => String::new(),
+            let to = if follow || !rest.is_empty() {
+                self.link_at(client, &next).await?
+            } else {
+                String::new()
             };
             if to.is_empty() {
                 real = next;

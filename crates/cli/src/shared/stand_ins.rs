@@ -42,7 +42,8 @@ impl StandIns {
 impl SeenStandIns {
     fn add(&mut self, file: &Target, node: &Node, style: Style) {
         if self.all.insert((node.inode, node.version)) && self.notes.len() < NAMED {
-            let (path, given) = (&file.path, style.time(Moment::of_change(node.version).unix_ms()));
+            let path = &file.path;
+            let given = style.time(Moment::of_change(node.version).unix_ms());
             self.notes.push(printable(&format!(
                 "{path}: the version of that moment was thinned out; using the one of {given}"
             )));

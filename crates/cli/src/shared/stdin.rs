@@ -29,10 +29,10 @@ pub(crate) fn for_script() -> io::Result<File> {
 
 /// Returns the standard input, or an error if the shell reads its script from there.
 pub(crate) fn for_data() -> io::Result<io::Stdin> {
-    match CARRIES_SCRIPT.load(Ordering::Relaxed) {
-        true => Err(io::Error::other(
+    if CARRIES_SCRIPT.load(Ordering::Relaxed) {
+        return Err(io::Error::other(
             "the shell reads its commands from the standard input",
-        )),
-        false => Ok(io::stdin()),
+        ));
     }
+    Ok(io::stdin())
 }

@@ -59,13 +59,11 @@ pub(crate) async fn run(
     out: &mut Output,
 ) -> Result<Exit, Failure> {
     let directory = Arc::new(Mutex::new("/".to_string()));
-    let input = match is_interactive() {
-        true => Input::interactive(session, &directory, environment.history.clone())?,
-        false => {
-            let script =
-                crate::shared::stdin::for_script().map_err(|error| local_failure("the input", error))?;
-            Input::Pipe(Box::new(io::BufReader::new(script)))
-        }
+    let input = if is_interactive() {
+        Input::interactive(session, &directory, environment.history.clone())?
+    } else {
+        let script = crate::shared::stdin::for_script().map_err(|error| local_failure("the input", error))?;
+        Input::Pipe(Box::new(io::BufReader::new(script)))
     };
     run_lines(session, input, &directory, out).await
 }
@@ -168,7 +166,8 @@ async fn run_lines(
     directory: &Mutex<String>,
     out: &mut Output,
 ) -> Result<Exit, Failure> {
-    let (style, interactive) = (out.style(), input.is_interactive_input());
+    let style = out.style();
+    let interactive = input.is_interactive_input();
     loop {
         let current = directory.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let read;

@@ -3,9 +3,10 @@
 /// The absolute path of `typed`, relative to the directory `at`, without `.`, `..` and repeated slashes.
 /// Keeps a slash at the end, because it means a directory.
 pub(super) fn resolve(at: &str, typed: &str) -> String {
-    let whole = match typed.starts_with('/') {
-        true => typed.to_string(),
-        false => format!("{at}/{typed}"),
+    let whole = if typed.starts_with('/') {
+        typed.to_string()
+    } else {
+        format!("{at}/{typed}")
     };
     let mut parts: Vec<&str> = Vec::new();
     for part in whole.split('/') {
@@ -15,9 +16,10 @@ pub(super) fn resolve(at: &str, typed: &str) -> String {
             part => parts.push(part),
         }
     }
-    let end = match typed.ends_with('/') && !parts.is_empty() {
-        true => "/",
-        false => "",
+    let end = if typed.ends_with('/') && !parts.is_empty() {
+        "/"
+    } else {
+        ""
     };
     format!("/{}{end}", parts.join("/"))
 }

@@ -43,7 +43,9 @@ fn member(incarnation: u64, grpc_addr: &str) -> Member {
 #[tokio::test]
 async fn the_table_also_shows_a_dead_node() {
     let cluster = Cluster::default();
-    let (one, two, dead) = (cluster.serve(), cluster.serve(), DeadAddress::new());
+    let one = cluster.serve();
+    let two = cluster.serve();
+    let dead = DeadAddress::new();
     let members = [member(1, &one.addr), member(2, &two.addr), member(3, &dead.addr)];
     one.set_status(status(1, Role::Leader, &members));
     two.set_status(status(2, Role::Follower, &members));
@@ -142,7 +144,8 @@ async fn the_table_shows_a_node_that_accepts_no_writes() {
 
 #[tokio::test]
 async fn the_table_is_printed_without_a_leader() {
-    let (server, dead) = (Cluster::default().serve(), DeadAddress::new());
+    let server = Cluster::default().serve();
+    let dead = DeadAddress::new();
     server.set_status(status(1, Role::Candidate, &[member(1, "elsewhere:1")]));
     server.fail_always(Fault::Unavailable { leader: None });
     let servers = format!("{},{}", server.addr, dead.addr);

@@ -73,7 +73,8 @@ async fn what_is_private_is_never_open_while_the_copy_runs() {
     }
     scene.minfs(&["mkdir", "-p", "/t/old"]).await;
     let local_mode = |path: &Path| path.symlink_metadata().unwrap().permissions().mode() & 0o777;
-    let (tree, back) = (scene.local("t"), scene.root.path().join("back"));
+    let tree = scene.local("t");
+    let back = scene.root.path().join("back");
     // Check the modes of an existing directory and of a new directory while the first file is in transfer.
     let up = || {
         let has_begun =
@@ -118,7 +119,8 @@ async fn what_is_private_is_never_open_while_the_copy_runs() {
 
 #[tokio::test]
 async fn a_file_that_fails_to_migrate_is_named_and_a_later_run_copies_it() {
-    let (old, new) = (TestEnv::new(), TestEnv::new());
+    let old = TestEnv::new();
+    let new = TestEnv::new();
     old.cluster.state().block_size = 4 << 20;
     for (name, size) in [("a/f", 5000), ("a/empty", 0), ("a/b/g", 100), ("h", 100)] {
         let local = old.write(name, &"x".repeat(size));

@@ -27,7 +27,8 @@ fn leader(server: &Server, other: Member) -> GetNodeStatusResponse {
 #[tokio::test]
 async fn the_list_says_who_votes_and_who_answers() {
     let cluster = Cluster::default();
-    let (server, dead) = (cluster.serve(), DeadAddress::new());
+    let server = cluster.serve();
+    let dead = DeadAddress::new();
     let leaves = Member {
         name: "meta-2".into(),
         incarnation: 2,

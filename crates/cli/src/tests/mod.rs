@@ -96,7 +96,8 @@ async fn unavailable_unknown_outcome_and_server_error_have_different_exit_codes(
 #[tokio::test]
 async fn a_command_succeeds_during_a_failover() {
     let cluster = Cluster::default();
-    let (dead, server) = (DeadAddress::new(), cluster.serve());
+    let dead = DeadAddress::new();
+    let server = cluster.serve();
     let servers = format!("{},{}", dead.addr, server.addr);
     server.fail_next([Fault::ExecutedButUnknown]);
     assert_eq!(

@@ -42,7 +42,8 @@ impl LocalFiles for TestEnv {
 #[tokio::test]
 async fn a_failure_of_all_data_servers_has_its_exit_code_and_leaves_no_file() {
     let scene = TestEnv::new();
-    let (local, big) = (scene.write("f", "x"), scene.write("big", &"y".repeat(5000)));
+    let local = scene.write("f", "x");
+    let big = scene.write("big", &"y".repeat(5000));
     scene.minfs(&["put", &local, "/f"]).await;
     let there = scene.names();
     // All DataServers refuse reads and writes.
@@ -81,10 +82,8 @@ async fn a_file_that_changes_during_its_upload_is_not_stored() {
     scene.cluster.state().block_size = 64 << 10;
     let local = scene.write("f", &"x".repeat(300_000));
     for arguments in [["put", &local, "/f"], ["cp", &local, "minfs:/f"]] {
-        let (file, before) = (
-            fs::File::options().write(true).open(&local).unwrap(),
-            scene.server.count("Allocate"),
-        );
+        let file = fs::File::options().write(true).open(&local).unwrap();
+        let before = scene.server.count("Allocate");
         // The file is open when its blocks are allocated, and its end is read when the first block is stored.
         scene.data.iter().for_each(|server| server.gate(100));
         let change = async {

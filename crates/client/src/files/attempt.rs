@@ -69,7 +69,8 @@ pub(super) async fn while_moving<T>(
     signs: &[&Movement],
     attempt: impl Future<Output = T>,
 ) -> Result<T, String> {
-    let (silence, limit) = (stall * 2, time_limit(stall, length));
+    let silence = stall * 2;
+    let limit = time_limit(stall, length);
     match timeout(limit, unless_silent(silence, signs, attempt)).await {
         Ok(done) => done.ok_or_else(|| format!("no answer for {silence:?}")),
         Err(_) => Err(format!("not complete within {limit:?}")),

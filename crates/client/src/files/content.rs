@@ -85,7 +85,8 @@ impl Content {
                 ..Self::of_file(Box::new(io::Cursor::new(bytes)), local, &metadata, owner)
             });
         }
-        let (path, local) = (local.path(), local.clone());
+        let path = local.path();
+        let local = local.clone();
         let opened = spawn_blocking(move || {
             let (file, metadata) = open_regular(&local)?;
             let source = Box::new(Unchanged::new(file, metadata.clone()));
@@ -187,13 +188,15 @@ pub async fn md5_of(path: &Path) -> Result<String, TransferError> {
 /// Returns [`TransferError::Local`] if the file cannot be read or is not a regular file, or if the path contains a
 /// symbolic link below the root of `local`.
 pub async fn md5_of_local(local: &LocalPath) -> Result<String, TransferError> {
-    let (path, local) = (local.path(), local.clone());
+    let path = local.path();
+    let local = local.clone();
     let read = spawn_blocking(move || digest(open_regular(&local)?.0));
     joined(read.await).map_err(TransferError::local(&path))
 }
 
 fn digest(mut file: File) -> io::Result<String> {
-    let (mut md5, mut buffer) = (Md5::new(), vec![0; 1 << 20]);
+    let mut md5 = Md5::new();
+    let mut buffer = vec![0; 1 << 20];
     loop {
         match file.read(&mut buffer)? {
             0 => return Ok(hex(&md5.finalize())),

@@ -129,10 +129,10 @@ impl DataServers {
 
     /// Waits for a permit to transfer a small block in an unbatched call. Returns `None` immediately for a large block.
     pub(super) async fn single_call(&self, length: u64) -> Option<SemaphorePermit<'_>> {
-        match length <= MAX_BLOCK_BYTES as u64 {
-            true => self.single_calls.acquire().await.ok(),
-            false => None,
+        if length > MAX_BLOCK_BYTES as u64 {
+            return None;
         }
+        self.single_calls.acquire().await.ok()
     }
 
     fn with_connection<T>(&self, addr: &str, get: impl Fn(&Connection) -> T) -> Result<T, InvalidAddress> {

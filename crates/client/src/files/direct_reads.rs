@@ -136,10 +136,8 @@ impl DirectRead {
     /// Reads and verifies the next part. Returns the part's offset in the block, and its data.
     pub(super) async fn next(&mut self, signs: [&Movement; 2]) -> Result<(u64, BlockData), NotRead> {
         let stream = self.stream.as_mut().ok_or(NotRead::AskAgain)?;
-        let (at, length) = (
-            self.range.start,
-            (self.range.end - self.range.start).min(PART as u64),
-        );
+        let at = self.range.start;
+        let length = (self.range.end - self.range.start).min(PART as u64);
         let mut part = BytesMut::with_capacity(length as usize);
         let mut room = (&mut part).limit(length as usize);
         let began = Instant::now();

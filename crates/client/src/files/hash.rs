@@ -145,7 +145,8 @@ mod tests {
     fn combined_agrees_with_the_crate() {
         for bits in 1..usize::BITS {
             for length in [1 << bits, rand::random_range(1..1 << bits)] {
-                let (before, next) = (rand::random(), rand::random());
+                let before = rand::random();
+                let next = rand::random();
                 assert_eq!(
                     combined(before, next, length as u64),
                     crc32c::crc32c_combine(before, next, length),

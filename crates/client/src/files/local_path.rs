@@ -43,7 +43,8 @@ struct Root {
 impl LocalPath {
     /// Creates a path whose root is `path`. All symbolic links in `path` are followed.
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        let (path, held) = (path.into(), None);
+        let path = path.into();
+        let held = None;
         Self {
             root: Arc::new(Root { path, held }),
             below: PathBuf::new(),
@@ -83,9 +84,10 @@ impl LocalPath {
 
     /// Returns the root joined with the names below it, for use in messages.
     pub fn path(&self) -> PathBuf {
-        match self.is_root() {
-            true => self.root.path.clone(),
-            false => self.root.path.join(&self.below),
+        if self.is_root() {
+            self.root.path.clone()
+        } else {
+            self.root.path.join(&self.below)
         }
     }
 
@@ -138,14 +140,14 @@ impl LocalPath {
         use rustix::fs::{ResolveFlags, openat2};
 
         let (from, path) = self.start();
-        let (flags, cached) = (flags | OFlags::CLOEXEC, ResolveFlags::CACHED);
-        let opened = match self.is_root() {
-            true => openat2(from, path, flags, Mode::empty(), cached),
-            false => {
-                let root = openat2(from, path, SEARCH, Mode::empty(), cached).ok()?;
-                let inside = cached | ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-                openat2(root, &self.below, flags, Mode::empty(), inside)
-            }
+        let flags = flags | OFlags::CLOEXEC;
+        let cached = ResolveFlags::CACHED;
+        let opened = if self.is_root() {
+            openat2(from, path, flags, Mode::empty(), cached)
+        } else {
+            let root = openat2(from, path, SEARCH, Mode::empty(), cached).ok()?;
+            let inside = cached | ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+            openat2(root, &self.below, flags, Mode::empty(), inside)
         };
         opened.ok().map(File::from)
     }
@@ -267,9 +269,10 @@ impl LocalEntry<'_> {
 /// Converts Unix milliseconds to a `SystemTime`.
 pub fn time_of(unix_ms: i64) -> SystemTime {
     let distance = Duration::from_millis(unix_ms.unsigned_abs());
-    let time = match unix_ms < 0 {
-        true => UNIX_EPOCH.checked_sub(distance),
-        false => UNIX_EPOCH.checked_add(distance),
+    let time = if unix_ms < 0 {
+        UNIX_EPOCH.checked_sub(distance)
+    } else {
+        UNIX_EPOCH.checked_add(distance)
     };
     time.unwrap_or(UNIX_EPOCH)
 }

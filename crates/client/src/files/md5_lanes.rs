@@ -51,7 +51,8 @@ fn work() -> MutexGuard<'static, Work> {
 /// Adds `data` to `state` on another thread.
 pub(super) fn update(state: Md5State, data: Bytes) -> oneshot::Receiver<Md5State> {
     let (done, result) = oneshot::channel();
-    let (job, mut work) = (Job { state, data, done }, work());
+    let job = Job { state, data, done };
+    let mut work = work();
     work.jobs += 1;
     if work.workers >= *SPARE_PROCESSORS && work.jobs <= work.workers * LANES {
         work.waiting.push(job);
@@ -70,7 +71,8 @@ struct Worker(Vec<Job>);
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        let (engine, jobs) = (Md5Many::new(), &mut self.0);
+        let engine = Md5Many::new();
+        let jobs = &mut self.0;
         while !jobs.is_empty() {
             hash_slice(engine, jobs);
             let mut work = work();
@@ -117,7 +119,8 @@ mod tests {
     async fn any_number_of_streams_of_any_lengths_get_their_true_digests() {
         for streams in [1, 2, 3, 7, 8, 9, 40] {
             let hashed = (0..streams).map(async |stream| {
-                let (mut state, mut expected) = (Md5State::new(), Md5::new());
+                let mut state = Md5State::new();
+                let mut expected = Md5::new();
                 for _ in 0..4 {
                     let length = rand::random_range(0..5 * SLICE) & if stream % 2 == 0 { !63 } else { !0 };
                     let mut data = vec![0; length];

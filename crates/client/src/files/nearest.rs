@@ -117,7 +117,8 @@ impl Nearest {
     /// Starts background queries for response times and zones that are unknown or stale. Returns the age of the most
     /// recent probe of any of these DataServers.
     fn survey(self: &Arc<Self>, addresses: &[String]) -> Duration {
-        let (now, mut newest) = (Instant::now(), Duration::MAX);
+        let now = Instant::now();
+        let mut newest = Duration::MAX;
         self.known.send_if_modified(|known| {
             if known.times.len() >= MAX_SERVERS {
                 known.times.clear();

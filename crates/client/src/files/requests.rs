@@ -118,7 +118,8 @@ impl Requests {
     /// Locates a file like [`Client::locate`], but in a batched request. Returns only the first page of the blocks of
     /// the file, or of the wanted range.
     pub(super) async fn locate(&self, client: &Client, wanted: FileToLocate) -> Result<LocateResponse> {
-        let (bytes, target) = (wanted.target.path.len(), checked(wanted.target)?);
+        let bytes = wanted.target.path.len();
+        let target = checked(wanted.target)?;
         let wanted = FileToLocate { target, ..wanted };
         let answer = ask(&self.locations, client, wanted, bytes, locate_each).await;
         answer.unwrap_or_else(|| Err(Error::Unavailable("the request was given up".to_owned())))
@@ -194,7 +195,8 @@ where
     Q: Clone + std::marker::Send + Sync + 'static,
     A: std::marker::Send + 'static,
 {
-    let (until, client) = (Instant::now() + client.timeout(), client.clone());
+    let until = Instant::now() + client.timeout();
+    let client = client.clone();
     let send = move |questions| answer_in_time(client.clone(), questions, send.clone()).boxed();
     gather.ask((question, until), bytes, send).await
 }
@@ -212,15 +214,15 @@ async fn answer_in_time<Q: Clone, A>(
     let mut answers: Vec<Option<Result<A>>> = questions.iter().map(|_| None).collect();
     loop {
         let now = Instant::now();
-        let (mut open, mut left) = (Vec::new(), client.timeout());
+        let mut open = Vec::new();
+        let mut left = client.timeout();
         for (answer, (question, until)) in answers.iter_mut().zip(&questions) {
             let has = until.saturating_duration_since(now);
-            match has < least {
-                true => drop(answer.get_or_insert_with(|| Err(error.clone()))),
-                false => {
-                    left = left.min(Duration::from_secs(has.as_secs() + 1));
-                    open.push((answer, question.clone()));
-                }
+            if has < least {
+                answer.get_or_insert_with(|| Err(error.clone()));
+            } else {
+                left = left.min(Duration::from_secs(has.as_secs() + 1));
+                open.push((answer, question.clone()));
             }
         }
         if open.is_empty() {

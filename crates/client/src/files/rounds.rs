@@ -173,10 +173,8 @@ async fn begin_rounds(mut coming: mpsc::UnboundedReceiver<Write>, is_busy: Arc<A
                 round.push(write);
             }
         }
-        let (count, with_blocks) = (
-            round.len(),
-            round.iter().filter(|write| write.needs_block).count(),
-        );
+        let count = round.len();
+        let with_blocks = round.iter().filter(|write| write.needs_block).count();
         is_busy.store(with_blocks >= BUSY, Ordering::Relaxed);
         let mut running = tokio::spawn(join_all(round.drain(..).map(|write| write.work)));
         let gather = async {
@@ -238,7 +236,8 @@ mod tests {
             for _ in 0..n {
                 task::yield_now().await;
             }
-            let (mut its_rounds, mut was_busy) = (HashSet::new(), false);
+            let mut its_rounds = HashSet::new();
+            let mut was_busy = false;
             for _ in 0..30 {
                 its_rounds.insert(write(&rounds).await);
                 was_busy |= rounds.are_busy();
@@ -256,7 +255,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_round_fits_into_a_call_and_several_run_at_once() {
-        let (rounds, all_run) = (Rounds::new(), Arc::new(Barrier::new(12)));
+        let rounds = Rounds::new();
+        let all_run = Arc::new(Barrier::new(12));
         let writes = (0..12).map(|_| {
             let all_run = all_run.clone();
             rounds.run(MAX_BYTES / 4, true, async move {

@@ -60,7 +60,9 @@ impl SmallBlocks {
 
     /// Writes a block as part of a batch. `stall` sets the timeouts, as [`while_moving`] describes.
     pub(super) async fn write(&self, block: NewBlock, stall: Duration) -> Option<Written> {
-        let (server, link, bytes) = (self.server.clone(), self.link.clone(), block.data.len());
+        let server = self.server.clone();
+        let link = self.link.clone();
+        let bytes = block.data.len();
         let send = move |blocks| write(server.clone(), link.clone(), blocks, stall).boxed();
         let answer = self.writes.ask(block, bytes, send).await;
         answer.unwrap_or_else(|| Some(Err(Status::cancelled(given_up()))))
@@ -68,7 +70,8 @@ impl SmallBlocks {
 
     /// Reads the bytes `wanted` of a block.
     pub(super) async fn read(&self, block: &Block, wanted: Range<u64>, stall: Duration) -> Option<Read> {
-        let (server, link) = (self.server.clone(), self.link.clone());
+        let server = self.server.clone();
+        let link = self.link.clone();
         let send = move |blocks| read(server.clone(), link.clone(), blocks, stall).boxed();
         let bytes = usize::try_from(block.size).unwrap_or(usize::MAX);
         // Copy only the fields that the request needs, without the block's locations.

@@ -164,7 +164,8 @@ fn resolved(target: &LocalPath) -> io::Result<LocalPath> {
     }
     let path = target.path();
     // `a/` and `a/.` do not name a file.
-    let (text, name) = (path.as_os_str().as_encoded_bytes(), path.file_name());
+    let text = path.as_os_str().as_encoded_bytes();
+    let name = path.file_name();
     let ends_with_name = name.is_some_and(|name| text.ends_with(name.as_encoded_bytes()));
     match fs::metadata(&path) {
         Ok(there) if there.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
@@ -285,7 +286,8 @@ mod tests {
     #[test]
     fn a_replaced_file_keeps_its_link_and_permissions() {
         let directory = tempfile::tempdir().unwrap();
-        let (real, link) = (directory.path().join("real"), directory.path().join("link"));
+        let real = directory.path().join("real");
+        let link = directory.path().join("link");
         fs::write(&real, b"old").unwrap();
         fs::set_permissions(&real, Permissions::from_mode(0o640)).unwrap();
         std::os::unix::fs::symlink("real", &link).unwrap();

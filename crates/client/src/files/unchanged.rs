@@ -40,7 +40,8 @@ impl Unchanged {
         };
         self.file.rewind()?;
         let length = self.opened.len().clamp(1, 256 << 10);
-        let (mut second, mut buffer) = (0, vec![0; length as usize]);
+        let mut second = 0;
+        let mut buffer = vec![0; length as usize];
         let mut again = (&self.file).take(self.opened.len());
         loop {
             match again.read(&mut buffer)? {

@@ -86,7 +86,8 @@ impl Window {
         while !self.state().has_room(self.least) {
             let _ = timeout(STUCK / 8, self.ended.notified()).await;
         }
-        let (mut state, moved) = (self.state(), Movement::default());
+        let mut state = self.state();
+        let moved = Movement::default();
         moved.note();
         state.next += 1;
         let number = state.next;
@@ -129,7 +130,8 @@ mod tests {
 
     /// Runs 40 transfers on a link that needs `block_ms` per block. Returns the peak concurrency near the end.
     async fn most_at_once(block_ms: u64) -> usize {
-        let (window, link) = (Window::new(TWO_BLOCKS), tokio::sync::Mutex::new(()));
+        let window = Window::new(TWO_BLOCKS);
+        let link = tokio::sync::Mutex::new(());
         let transfers = (0..40).map(async |_| {
             let turn = window.enter(4 << 20, Movement::default()).await;
             let at_once = window.state().under_way.len();
@@ -152,7 +154,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn transfers_that_hang_do_not_count() {
-        let (window, began) = (Window::new(TWO_BLOCKS), Instant::now());
+        let window = Window::new(TWO_BLOCKS);
+        let began = Instant::now();
         let _hangs = window.enter(TWO_BLOCKS, Movement::default()).await;
         window.enter(1, Movement::default()).await.end();
         assert_eq!(began.elapsed(), STUCK);

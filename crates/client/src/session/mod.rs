@@ -190,7 +190,8 @@ impl Session {
         operation: Operation,
         time: Time,
     ) -> BoxFuture<'static, Result<Outcome>> {
-        let (session, began) = (self.clone(), Instant::now());
+        let session = self.clone();
+        let began = Instant::now();
         let mut attempt = self.attempt(expected, operation.clone(), time);
         Box::pin(async move {
             loop {

@@ -63,7 +63,8 @@ impl Session {
 
 impl State {
     pub(super) async fn renew(self: Arc<Self>) {
-        let (client, mut waits) = (self.client.with_attempt_timeout(ATTEMPT), true);
+        let client = self.client.with_attempt_timeout(ATTEMPT);
+        let mut waits = true;
         while !self.progress.borrow().has_ended {
             let request = RenewSessionRequest {
                 session: self.id,
@@ -71,7 +72,8 @@ impl State {
                 waits,
                 ..RenewSessionRequest::default()
             };
-            let (sent, told) = (Session::clock(), self.told.notified());
+            let sent = Session::clock();
+            let told = self.told.notified();
             let leases = match rpc::renew_session(&client, request).await {
                 Ok(answer) => self.publish(sent, answer),
                 Err(error) if says_ended(&error) => return self.end(),

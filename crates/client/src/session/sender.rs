@@ -72,7 +72,9 @@ impl Detour {
 impl State {
     /// Sends queued changes until the session ends, or until all `Session` handles are dropped and the queue is empty.
     pub(super) async fn send_all(&self, mut added: mpsc::Receiver<()>) {
-        let (mut number, mut most, mut detour) = (0, MIN_BYTES, Detour::default());
+        let mut number = 0;
+        let mut most = MIN_BYTES;
+        let mut detour = Detour::default();
         while !self.progress.borrow().has_ended {
             let is_empty = locked(&self.queue).steps().len() == 0;
             if is_empty {
@@ -102,9 +104,10 @@ impl State {
             if !steps.is_empty() {
                 self.send_next(number, steps, changes).await;
             }
-            most = match sent.elapsed() < QUICK {
-                true => most.max(2 * bytes.min(most)).min(MAX_BYTES),
-                false => (most / 4).max(MIN_BYTES),
+            most = if sent.elapsed() < QUICK {
+                most.max(2 * bytes.min(most)).min(MAX_BYTES)
+            } else {
+                (most / 4).max(MIN_BYTES)
             };
         }
         let (left, is_refused) = {
@@ -192,7 +195,9 @@ impl State {
     fn next_steps(&self, most: usize) -> Result<(Vec<Step>, usize, usize)> {
         let mut queue = locked(&self.queue);
         queue.withdraw(|waiting| waiting.answer.as_ref().is_some_and(oneshot::Sender::is_closed));
-        let (mut steps, mut changes, mut bytes) = (Vec::new(), 0, 0);
+        let mut steps = Vec::new();
+        let mut changes = 0;
+        let mut bytes = 0;
         'queue: for (index, (waiting, has_returned)) in queue.steps().enumerate() {
             if let Some(why) = waiting.failure.clone().filter(|_| steps.is_empty()) {
                 return Err(Error::FailedPrecondition(why));
@@ -213,7 +218,9 @@ impl State {
     /// Sends `steps`, which belong to the first `count` queued changes. Each change whose outcome becomes known is
     /// reported to its caller and removed from the queue.
     async fn send_next(&self, number: u64, steps: Vec<Step>, count: usize) {
-        let (sent, attempts, token) = (steps.len(), AtomicU32::new(0), self.token());
+        let sent = steps.len();
+        let attempts = AtomicU32::new(0);
+        let token = self.token();
         let may_fail = steps.iter().all(|step| !step.has_returned);
         let client = self.client.failing_when_full(true);
         let answer = tokio::select! {
@@ -243,9 +250,10 @@ impl State {
                 Ok(results) => (results, Some(error)),
                 Err(end) => {
                     self.end();
-                    let error = match error.is_user_mistake() && attempts.into_inner() == 1 {
-                        true => error,
-                        false => Error::OutcomeUnknown(format!("it may have happened: {end}")),
+                    let error = if error.is_user_mistake() && attempts.into_inner() == 1 {
+                        error
+                    } else {
+                        Error::OutcomeUnknown(format!("it may have happened: {end}"))
                     };
                     return self.answer(vec![Err(error); count]);
                 }

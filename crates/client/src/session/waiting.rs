@@ -101,7 +101,8 @@ impl QueuedChange {
                 self.staged.iter().for_each(|staged| staged.add_to(write));
                 write.content_crc32c = content_crc32c(write);
             }
-            let (bytes, operation) = (64 + operation.encoded_len(), Some(operation));
+            let bytes = 64 + operation.encoded_len();
+            let operation = Some(operation);
             let step = Step {
                 operation: Some(v1::Operation { operation }),
                 time: Some(self.time),

@@ -145,7 +145,8 @@ impl Handler {
     }
 
     async fn list(&self, request: Request<ListRequest>) -> Answers<ListPage> {
-        let (asked, path) = (request.get_ref(), self.path(&request.get_ref().target));
+        let asked = request.get_ref();
+        let path = self.path(&request.get_ref().target);
         self.enter("List", &path, request.metadata()).await?;
         let mut nodes = self.cluster.state().list(&path)?;
         nodes.retain(|node| node.name.starts_with(&asked.prefix) && node.name > asked.after);

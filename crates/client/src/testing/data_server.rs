@@ -312,7 +312,8 @@ impl DataServerService for DataHandler {
         let Some(Content::Metadata(metadata)) = first else {
             return Err(Status::invalid_argument("the metadata come first"));
         };
-        let (from_client, id) = (!metadata.replica_locations.is_empty(), metadata.block_id);
+        let from_client = !metadata.replica_locations.is_empty();
+        let id = metadata.block_id;
         let fault = self.fault(|held| &mut held.writes);
         self.begin_write(&fault).await?;
         let mut data = BytesMut::new();

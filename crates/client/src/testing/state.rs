@@ -229,10 +229,8 @@ impl State {
         if allocate.before + allocate.size > self.max_file_size {
             return Err(Status::invalid_argument(format!("size {}", allocate.size)));
         }
-        let (have, least) = (
-            self.data_servers.len(),
-            self.min_write_replicas.min(self.replication),
-        );
+        let have = self.data_servers.len();
+        let least = self.min_write_replicas.min(self.replication);
         if have < least {
             return Err(refusals::too_few_healthy(least, have).into());
         }

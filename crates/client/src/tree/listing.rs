@@ -199,7 +199,8 @@ impl Listing {
             nodes: VecDeque::new(),
             next: String::new(),
         };
-        let (then, now) = (side(then), side(now));
+        let then = side(then);
+        let now = side(now);
         Listing { then, now, batch }
     }
 

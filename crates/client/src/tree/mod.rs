@@ -105,7 +105,8 @@ pub struct TreePath {
 
 impl From<&str> for TreePath {
     fn from(path: &str) -> Self {
-        let (target, path) = (path.into(), path.to_owned());
+        let target = path.into();
+        let path = path.to_owned();
         TreePath { target, path }
     }
 }
@@ -126,7 +127,8 @@ impl TreePath {
             "" => name.to_owned(),
             above => format!("{}/{name}", above.trim_end_matches('/')),
         };
-        let (directory, path) = (self.target.directory, join(&self.target.path));
+        let directory = self.target.directory;
+        let path = join(&self.target.path);
         TreePath {
             target: Target { directory, path },
             path: join(&self.path),
@@ -420,7 +422,8 @@ impl Plan<'_> {
                 }
                 // Address the directory by inode. By name, the servers would follow a symbolic link that has replaced
                 // it.
-                let (target, attributes) = (Some(step.to.entered(now.inode).target), Some(change));
+                let target = Some(step.to.entered(now.inode).target);
+                let attributes = Some(change);
                 vec![Operation::SetAttributes(SetAttributes { target, attributes })]
             }
             (Action::Create | Action::Replace, _) => vec![copy],

@@ -132,7 +132,8 @@ async fn run_noting(plan: &Plan<'_>, is_preview: bool, noted: UnboundedSender<St
         summary: Summary::default(),
         is_stopped: false,
     };
-    let (mut above, mut now) = (None, None);
+    let mut above = None;
+    let mut now = None;
     if plan.restores() {
         now = run.present.find(plan.to.target.clone()).await?;
         if now.is_some() {
@@ -201,10 +202,12 @@ impl Run<'_> {
 
     /// Recreates the missing ancestor directories of the restored path. Returns the step for its direct parent.
     async fn parents(&mut self) -> Result<Option<Arc<Step>>> {
-        let (path, mut above) = (self.plan.to.path.as_str(), None);
+        let path = self.plan.to.path.as_str();
+        let mut above = None;
         // Looking up the full path has already made mounts commit the changes that affect it. So these lookups need not
         // wait for the mounts' other queued changes.
-        let (source, present) = (self.source.lagging(), self.present.lagging());
+        let source = self.source.lagging();
+        let present = self.present.lagging();
         for path in path.match_indices('/').skip(1).map(|(end, _)| &path[..end]) {
             let pair = match try_join(source.find(path), present.find(path)).await {
                 Err(Error::Denied(_)) => None,
@@ -254,7 +257,8 @@ impl Run<'_> {
             .filter(|_| self.trial.is_some())
             .map(|limit| Instant::now() + limit);
         let mut running: FuturesUnordered<BoxFuture<'static, Event>> = FuturesUnordered::new();
-        let (mut lists, mut requests) = (0, 0);
+        let mut lists = 0;
+        let mut requests = 0;
         let files = Files::new(self.present.clone(), TransferOptions::default());
         let began = Instant::now();
         let mut reads = 0;
@@ -360,9 +364,10 @@ impl Run<'_> {
     async fn add(&mut self, step: Step) {
         // Look up a deleted bucket's last access settings first, because they cannot be read once the bucket is
         // undeleted.
-        let restored = match self.trial.is_some() || !step.pair.node().access.is_empty() {
-            true => self.would_come_back(&step).await,
-            false => None,
+        let restored = if self.trial.is_some() || !step.pair.node().access.is_empty() {
+            self.would_come_back(&step).await
+        } else {
+            None
         };
         match step.action {
             Action::Keep | Action::Skip => self.done(step, None),
@@ -384,16 +389,18 @@ impl Run<'_> {
         let operations = steps
             .iter()
             .flat_map(|step| self.plan.operations(self.source.moment(), step, true));
-        let (operations, client) = (Vec::from_iter(operations), self.present.clone());
+        let operations = Vec::from_iter(operations);
+        let client = self.present.clone();
         async move {
-            let results = match operations.len() == steps.len() {
-                true => client.change_each(operations).await,
+            let results = if operations.len() == steps.len() {
+                client.change_each(operations).await
+            } else {
                 // This is a single step with two operations, a delete and a copy. Send them atomically, and report the
                 // result of the copy.
-                false => client
+                client
                     .change_all(operations)
                     .await
-                    .map(|mut all| Vec::from_iter(all.pop().map(Ok))),
+                    .map(|mut all| Vec::from_iter(all.pop().map(Ok)))
             };
             Event::Changed(steps, results)
         }
@@ -500,7 +507,8 @@ impl Run<'_> {
 
     /// Adds a completed or previewed step to the summary, and passes it to the observer.
     fn note(&mut self, step: &Step, has_come_back: bool) {
-        let (at, summary) = (self.source.moment(), &mut self.summary);
+        let at = self.source.moment();
+        let summary = &mut self.summary;
         let below = step.pair.now().map_or(0, |now| now.files);
         match step.effect() {
             Action::Keep => {}

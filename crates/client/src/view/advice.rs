@@ -97,7 +97,8 @@ impl Advice {
     }
 
     fn for_key(server: &str, encryption: Option<&Encryption>) -> Option<Advice> {
-        let (server, why) = (server.to_owned(), encryption?.problem.clone());
+        let server = server.to_owned();
+        let why = encryption?.problem.clone();
         (!why.is_empty()).then_some(Advice::KeyLost { server, why })
     }
 
@@ -110,7 +111,8 @@ impl Advice {
                 .filter_map(|it| Advice::for_key(&it.name, it.encryption.as_ref())),
         );
         for status in statuses.answered().filter(|it| !it.legacy_networks.is_empty()) {
-            let (networks, user) = (status.legacy_networks.clone(), status.legacy_user.clone());
+            let networks = status.legacy_networks.clone();
+            let user = status.legacy_user.clone();
             advice.push(Advice::OldClients { networks, user });
             let ids = status.legacy_data_servers.clone();
             advice.extend((!ids.is_empty()).then_some(Advice::OldDataServers { ids }));

@@ -76,9 +76,10 @@ impl DataServer {
 
     /// Formats one of the DataServer's figures with `format`, or returns a dash if the leader does not know it yet.
     pub fn show(&self, figure: u64, format: impl Fn(u64) -> String) -> String {
-        match figure > 0 || self.counted {
-            true => format(figure),
-            false => "-".to_owned(),
+        if figure > 0 || self.counted {
+            format(figure)
+        } else {
+            "-".to_owned()
         }
     }
 }
@@ -101,9 +102,10 @@ impl From<&DataServerUpkeep> for DataServer {
                 0 => DataServerState::Silent,
             },
             alive: server.alive,
-            disk_failure: match server.blank {
-                true => Some("the data directory is empty".to_owned()),
-                false => Some(server.disk_failure.clone()).filter(|why| !why.is_empty()),
+            disk_failure: if server.blank {
+                Some("the data directory is empty".to_owned())
+            } else {
+                Some(server.disk_failure.clone()).filter(|why| !why.is_empty())
             },
             encryption: server.encryption.clone(),
             directory: None,

@@ -218,7 +218,8 @@ impl CheckPages {
     /// Starts a check with `request`. Its `max_problems` limits the total over all pages, or each page if
     /// `describe_all` is set.
     pub fn new(request: CheckFilesRequest) -> Self {
-        let (request, are_kept) = (Some(request), false);
+        let request = Some(request);
+        let are_kept = false;
         CheckPages { request, are_kept }
     }
 
@@ -236,7 +237,8 @@ impl CheckPages {
             let Some(mut request) = self.request.take() else {
                 return Ok(None);
             };
-            let (page, are_kept) = (client.check_files(request.clone()).await?, self.are_kept);
+            let page = client.check_files(request.clone()).await?;
+            let are_kept = self.are_kept;
             self.are_kept |= page.next.is_empty();
             if let Some(after) = [&page.next, &page.next_kept]
                 .into_iter()

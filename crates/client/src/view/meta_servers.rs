@@ -129,7 +129,8 @@ impl Statuses {
             // The next request is redirected to the leader, whose host name may not be resolved yet.
             join_all(statuses.named().iter().map(|addr| client.await_dns(addr))).await;
             let brief = client.with_timeout(client.timeout().min(INFO_TIMEOUT));
-            let (info, mut named) = (brief.cluster_info().await, statuses.named());
+            let info = brief.cluster_info().await;
+            let mut named = statuses.named();
             if let Ok(info) = &info {
                 named.extend(info.master_meta_server.iter().map(host_port));
                 named.extend(info.slave_meta_server.iter().map(host_port));
@@ -148,7 +149,8 @@ impl Statuses {
     /// connections, and would use up that request's whole timeout.
     async fn avoid_silent(&self, client: &Client) {
         let servers = client.servers();
-        let (first, count) = (servers.preferred(), servers.count());
+        let first = servers.preferred();
+        let count = servers.count();
         for index in (first..count).chain(0..first) {
             let server = servers.get(index);
             let is_silent = matches!(self.0.get(&server.addr), Some(Err(Error::Unavailable(_))));
@@ -204,11 +206,14 @@ impl Statuses {
         let newest = newest.ok_or_else(|| Error::Unavailable("no member of a cluster answers".to_owned()))?;
         let member = |member: &admin::Member| Member {
             name: member.name.clone(),
-            state: match member.voter {
-                _ if member.leaving => MemberState::Leaving,
-                true if newest.leader.as_ref() == Some(&member.name) => MemberState::Leader,
-                true => MemberState::Voter,
-                false => MemberState::Learner,
+            state: if member.leaving {
+                MemberState::Leaving
+            } else if !member.voter {
+                MemberState::Learner
+            } else if newest.leader.as_ref() == Some(&member.name) {
+                MemberState::Leader
+            } else {
+                MemberState::Voter
             },
             voter: member.voter,
             grpc: member.grpc_addr.clone(),

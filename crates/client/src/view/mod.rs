@@ -104,7 +104,8 @@ pub fn cluster(client: &Client) -> BoxFuture<'_, ClusterView> {
 
 impl ClusterView {
     fn new(statuses: &Statuses, answered: Result<()>, upkeep: Option<&GetUpkeepResponse>) -> Self {
-        let (newest, meta_servers) = (statuses.newest(), statuses.meta_servers());
+        let newest = statuses.newest();
+        let meta_servers = statuses.meta_servers();
         let cluster_id = newest.map(|status| status.cluster_id.clone());
         let mut advice = upkeep.map(Advice::for_data_servers).unwrap_or_default();
         let condition = statuses.condition();

@@ -51,7 +51,8 @@ impl Shortage {
 
 impl fmt::Display for Shortage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (needed, missing) = (self.needed.div_ceil(1 << 20), self.missing.div_ceil(1 << 20));
+        let needed = self.needed.div_ceil(1 << 20);
+        let missing = self.missing.div_ceil(1 << 20);
         write!(
             f,
             "the DataServers need {needed} MiB more, with the history, and {missing} MiB of that are missing"

@@ -87,18 +87,22 @@ impl fmt::Display for StopRisk {
 /// Returns [`Error::NotFound`] if one of the servers is unknown.
 pub fn check_stop<'a>(client: &'a Client, names: &'a [String]) -> BoxFuture<'a, Result<Vec<StopRisk>>> {
     Box::pin(async move {
-        let (mut risks, mut blocks, mut single, mut from) = (Vec::new(), 0, 0, 0);
+        let mut risks = Vec::new();
+        let mut blocks = 0;
+        let mut single = 0;
+        let mut from = 0;
         let mut unspared = 0;
         loop {
             let node = names.join(",");
             let page = client.check_stop(CheckStopRequest { node, from }).await?;
             let reported = page.problems.into_iter();
-            risks.extend(
-                reported.map(|description| match description == page.stops_writes {
-                    true => StopRisk::WritesStop { description },
-                    false => StopRisk::Reported { description },
-                }),
-            );
+            risks.extend(reported.map(|description| {
+                if description == page.stops_writes {
+                    StopRisk::WritesStop { description }
+                } else {
+                    StopRisk::Reported { description }
+                }
+            }));
             unspared += page.without_redundancy;
             blocks += page.last_replicas;
             single += page.single_replicas;

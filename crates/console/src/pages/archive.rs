@@ -32,7 +32,8 @@ pub(crate) async fn tar(
 ) -> Result<impl Stream<Item = io::Result<Bytes>> + use<>, Error> {
     let first = (place.clone(), place.stat(files.client()).await?);
     let files = files.with_client(files.client().at(place.at));
-    let (depth, top) = (place.path.names().count(), top.to_owned());
+    let depth = place.path.names().count();
+    let top = top.to_owned();
     let (mut sender, pieces) = mpsc::channel(4);
     tokio::spawn(async move {
         if let Err(error) = write(&files, first, depth, &top, &mut sender).await {
@@ -63,7 +64,8 @@ async fn write(
     while let Some(entry) = entries.try_next().await.map_err(io::Error::other)? {
         let Some((place, listed)) = entry else { continue };
         let names = Vec::from_iter([top].into_iter().chain(place.path.names().skip(depth)));
-        let (name, listed) = (names.join("/"), &listed);
+        let name = names.join("/");
+        let listed = &listed;
         if listed.special() != Special::None {
             continue;
         }
@@ -123,7 +125,9 @@ async fn visit(
 
 /// Returns the tar header of an entry. With a long name, the header takes several 512-byte blocks.
 fn header(name: &str, node: &Node) -> io::Result<Bytes> {
-    let (mut header, mut builder, name) = (Header::new_gnu(), Builder::new(Vec::new()), unescape(name));
+    let mut header = Header::new_gnu();
+    let mut builder = Builder::new(Vec::new());
+    let name = unescape(name);
     let (kind, size) = match node.kind() {
         Kind::File => (EntryType::Regular, node.size),
         Kind::Directory => (EntryType::Directory, 0),

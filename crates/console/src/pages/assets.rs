@@ -33,9 +33,10 @@ pub(crate) fn asset(request: &Request) -> Option<Response> {
     let mut hasher = DefaultHasher::new();
     content.hash(&mut hasher);
     let tag = format!("\"{:x}\"", hasher.finish());
-    let mut response = match request.header("if-none-match").contains(&tag) {
-        true => response::empty(StatusCode::NOT_MODIFIED),
-        false => response::whole(content_type, *content),
+    let mut response = if request.header("if-none-match").contains(&tag) {
+        response::empty(StatusCode::NOT_MODIFIED)
+    } else {
+        response::whole(content_type, *content)
     };
     response::set(&mut response, header::ETAG, &tag);
     response::set(&mut response, header::CACHE_CONTROL, "no-cache");

@@ -103,7 +103,8 @@ struct Axis {
 }
 
 pub(crate) async fn axis(visit: &Visit) -> Result<Response> {
-    let (client, place) = (visit.client(), visit.params().present_place()?);
+    let client = visit.client();
+    let place = visit.params().present_place()?;
     let (past, (changes, is_complete)) = tokio::try_join!(client.snapshots(), changes(client, &place))?;
     let now = Time::now().0;
     let mut stops = BTreeMap::<u64, Stop>::new();
@@ -163,7 +164,9 @@ async fn changes(client: &Client, place: &PageLocation) -> Result<(BTreeMap<u64,
         limit: 1000,
         ..ListObjectsRequest::default()
     };
-    let (mut changes, mut newer, began) = (BTreeMap::new(), None, Instant::now());
+    let mut changes = BTreeMap::new();
+    let mut newer = None;
+    let began = Instant::now();
     loop {
         let page = match client.list_objects(request.clone()).await {
             // The listing fails if the user has rights only further below this folder, or if the path is too long for
@@ -199,11 +202,15 @@ fn count(changes: &mut BTreeMap<u64, Counts>, version: &FoundObject, newer: Opti
     }
     if version.until != 0 {
         let counts = changes.entry(version.until).or_default();
-        match newer.is_some_and(|newer| newer.key == version.key && newer.since == version.until) {
-            // Do not count a new version of a folder, because every `minfs sync` sets the times of folders.
-            true if version.node.as_ref().is_some_and(is_folder) => counts[0] -= 1,
-            true => *counts = [counts[0] - 1, counts[1] + 1, counts[2]],
-            false => counts[2] += 1,
+        if newer.is_some_and(|newer| newer.key == version.key && newer.since == version.until) {
+            if version.node.as_ref().is_some_and(is_folder) {
+                // Do not count a new version of a folder, because every `minfs sync` sets the times of folders.
+                counts[0] -= 1;
+            } else {
+                *counts = [counts[0] - 1, counts[1] + 1, counts[2]];
+            }
+        } else {
+            counts[2] += 1;
         }
     }
 }
@@ -250,7 +257,8 @@ fn bursts<'a>(changes: impl Iterator<Item = (&'a u64, &'a Counts)>) -> Vec<Burst
 fn lay_out(stops: &mut [Stop]) {
     let distance = |pair: &[Stop]| 1.0 + ((pair[1].ms - pair[0].ms).max(0) as f64 / 1000.0).ln_1p() / 4.0;
     let distances: Vec<_> = stops.windows(2).map(distance).chain([0.0]).collect();
-    let (whole, mut behind) = (distances.iter().sum::<f64>(), 0.0);
+    let whole = distances.iter().sum::<f64>();
+    let mut behind = 0.0;
     let weight = |counts: &Counts| (counts.iter().sum::<u64>() as f64).ln_1p();
     let most = stops.iter().map(|stop| weight(&stop.counts)).fold(3.0, f64::max);
     let mut labeled = None;
@@ -265,10 +273,8 @@ fn lay_out(stops: &mut [Stop]) {
         stop.has_label = stop.position + LABELS <= LENGTH as u32
             && labeled.is_none_or(|last| stop.position >= last + LABELS);
         labeled = stop.has_label.then_some(stop.position).or(labeled);
-        let (per_file, mut top) = (
-            HEIGHT * weight(&stop.counts) / most / stop.counts.iter().sum::<u64>() as f64,
-            42_u32,
-        );
+        let per_file = HEIGHT * weight(&stop.counts) / most / stop.counts.iter().sum::<u64>() as f64;
+        let mut top = 42_u32;
         for (kind, count) in KINDS.into_iter().zip(stop.counts).filter(|(_, count)| *count > 0) {
             let height = (per_file * count as f64).max(3.0) as u32;
             top = top.saturating_sub(height);

@@ -32,14 +32,12 @@ pub(crate) async fn backups(visit: &Visit) -> Result<Response> {
         backups,
     } = visit.client().backups().await?;
     let rows = backups.into_iter().rev().map(|backup| {
-        let (time, figures) = (
-            Time(backup.time_ms),
-            [
-                number(backup.files),
-                size(backup.file_bytes),
-                size(backup.added_bytes),
-            ],
-        );
+        let time = Time(backup.time_ms);
+        let figures = [
+            number(backup.files),
+            size(backup.file_bytes),
+            size(backup.added_bytes),
+        ];
         (backup, time, figures)
     });
     let backups = rows.collect();

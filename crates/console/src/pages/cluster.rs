@@ -86,7 +86,8 @@ struct Cluster {
 }
 
 pub(crate) async fn cluster(visit: &Visit) -> Result<Response> {
-    let (client, console) = (visit.client().with_timeout(PATIENCE), &visit.request.console);
+    let client = visit.client().with_timeout(PATIENCE);
+    let console = &visit.request.console;
     let (upkeep, cluster) = tokio::join!(client.upkeep(), view::cluster(&client));
     // The `upkeep` call above also checks the user's permission. The file and certificate checks below do not: their
     // results are cached, and shared among all users who may call `upkeep`.
@@ -116,7 +117,8 @@ pub(crate) async fn cluster(visit: &Visit) -> Result<Response> {
         let name = format!("MetaServer {}", server.name.as_ref().unwrap_or(&server.grpc));
         certificates.extend(expiry.map(|seconds| (name, Time(seconds as i64 * 1000))));
     }
-    let (mut fsck, mut tolerance) = (None, None);
+    let mut fsck = None;
+    let mut tolerance = None;
     if let Some(upkeep) = &upkeep {
         let of_user = visit.client().clone();
         let check = async move { Ok((view::check_files(&of_user, "", PROBLEMS).await?, Time::now())) };
@@ -347,10 +349,8 @@ fn unhealthy_files(check: &FileCheck) -> Vec<String> {
 
 fn space([live, past, free]: [Option<f64>; 3], upkeep: Option<&GetUpkeepResponse>) -> Option<Space> {
     // A new leader knows no free space until the DataServers have reported.
-    let (live, free) = (
-        live?,
-        free.filter(|free| *free > 0.0 || upkeep.is_some_and(|it| !it.waiting_for_reports))?,
-    );
+    let live = live?;
+    let free = free.filter(|free| *free > 0.0 || upkeep.is_some_and(|it| !it.waiting_for_reports))?;
     // The bar shows raw disk usage, which includes all replicas of each block. So scale the logical sizes to it.
     let used = upkeep?
         .data_servers

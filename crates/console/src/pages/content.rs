@@ -121,7 +121,8 @@ async fn file(request: &Request, files: &Files, place: &PageLocation) -> Result<
     let files = files.with_client(files.client().at(place.at));
     let opened = files.open_paged(place.path.as_str()).await?;
     let node = opened.node();
-    let (size, tag) = (node.size, format!("\"{:x}-{:x}\"", node.inode, node.version));
+    let size = node.size;
+    let tag = format!("\"{:x}-{:x}\"", node.inode, node.version);
     // Use the time of the write instead of the mtime, which a writer can set back. Round down, because HTTP dates have
     // whole seconds.
     let stored = if node.stored == 0 {
@@ -193,7 +194,8 @@ fn range_of(header: &str, size: u64) -> Option<Range<u64>> {
         ("", length) => Some(size.saturating_sub(length.parse().ok()?)..size),
         (first, "") => Some(first.parse().ok()?..size),
         (first, last) => {
-            let (first, last): (u64, u64) = (first.parse().ok()?, last.parse().ok()?);
+            let first: u64 = first.parse().ok()?;
+            let last: u64 = last.parse().ok()?;
             (first <= last).then(|| first..last.saturating_add(1).min(size))
         }
     }

@@ -32,7 +32,8 @@ struct Edit<'a> {
 }
 
 pub(crate) fn form(visit: &Visit) -> Result<Response> {
-    let (view, place) = (visit.request.view.as_str(), visit.params().present_place()?);
+    let view = visit.request.view.as_str();
+    let place = visit.params().present_place()?;
     let items = if view == "new-folder" {
         Vec::new()
     } else {
@@ -74,7 +75,8 @@ fn typed_name(visit: &Visit) -> Result<String> {
 }
 
 pub(crate) async fn new_folder(visit: &Visit) -> Result<Response> {
-    let (place, name) = (visit.params().present_place()?, typed_name(visit)?);
+    let place = visit.params().present_place()?;
+    let name = typed_name(visit)?;
     visit
         .client()
         .create(place.child(&name).path.as_str(), Kind::Directory)
@@ -91,11 +93,9 @@ fn renaming(from: &PageLocation, to: &PageLocation) -> Operation {
 }
 
 pub(crate) async fn rename(visit: &Visit) -> Result<Response> {
-    let (place, items, name) = (
-        visit.params().present_place()?,
-        visit.params().items()?,
-        typed_name(visit)?,
-    );
+    let place = visit.params().present_place()?;
+    let items = visit.params().items()?;
+    let name = typed_name(visit)?;
     visit
         .client()
         .change(renaming(&place.child(only(&items)?), &place.child(&name)))
@@ -105,7 +105,8 @@ pub(crate) async fn rename(visit: &Visit) -> Result<Response> {
 
 /// Returns the destination folder that the user has typed. Fails if it does not exist.
 async fn destination(visit: &Visit) -> Result<PageLocation> {
-    let (path, at) = (visit.params().typed_path("folder")?, Moment::PRESENT);
+    let path = visit.params().typed_path("folder")?;
+    let at = Moment::PRESENT;
     match visit.client().stat(path.as_str()).await {
         Ok(node) if is_folder(&node) => Ok(PageLocation { path, at }),
         Ok(_) | Err(Error::NotFound(_)) => Err(Failure::invalid(format!("there is no folder {path}"))),
@@ -114,11 +115,9 @@ async fn destination(visit: &Visit) -> Result<PageLocation> {
 }
 
 pub(crate) async fn move_to(visit: &Visit) -> Result<Response> {
-    let (place, items, to) = (
-        visit.params().present_place()?,
-        visit.params().items()?,
-        destination(visit).await?,
-    );
+    let place = visit.params().present_place()?;
+    let items = visit.params().items()?;
+    let to = destination(visit).await?;
     let renames = items
         .iter()
         .map(|item| renaming(&place.child(item), &to.child(item)));
@@ -134,17 +133,21 @@ async fn check_free(client: &Client, place: &PageLocation) -> Result<()> {
 }
 
 pub(crate) async fn copy(visit: &Visit) -> Result<Response> {
-    let (client, items) = (visit.client(), visit.params().items()?);
-    let (place, to) = (visit.params().present_place()?, destination(visit).await?);
-    let names = match items.len() == 1 && visit.params().has("name") {
-        true => vec![typed_name(visit)?],
-        false => items.clone(),
+    let client = visit.client();
+    let items = visit.params().items()?;
+    let place = visit.params().present_place()?;
+    let to = destination(visit).await?;
+    let names = if items.len() == 1 && visit.params().has("name") {
+        vec![typed_name(visit)?]
+    } else {
+        items.clone()
     };
     for name in &names {
         check_free(client, &to.child(name)).await?;
     }
     for (item, name) in items.iter().zip(&names) {
-        let (from, to) = (place.child(item).path, to.child(name).path);
+        let from = place.child(item).path;
+        let to = to.child(name).path;
         let mode = Mode::Copy {
             replaces: false,
             merges: false,
@@ -158,11 +161,9 @@ pub(crate) async fn copy(visit: &Visit) -> Result<Response> {
 }
 
 pub(crate) async fn delete(visit: &Visit) -> Result<Response> {
-    let (client, place, items) = (
-        visit.client(),
-        visit.params().present_place()?,
-        visit.params().items()?,
-    );
+    let client = visit.client();
+    let place = visit.params().present_place()?;
+    let items = visit.params().items()?;
     let first = place.child(&items[0]).path;
     let earlier = client.present_moment(first.as_str()).await?.number();
     let deletes = items.iter().map(|item| {
@@ -211,7 +212,8 @@ pub(super) async fn has_history(client: &Client) -> Result<bool> {
 /// Undoes a delete. The parameter `at` is the moment just before the delete. The items were deleted at consecutive
 /// stamps, so each is restored from the moment before its own stamp.
 pub(crate) async fn undelete(visit: &Visit) -> Result<Response> {
-    let (client, items) = (visit.client(), visit.params().items()?);
+    let client = visit.client();
+    let items = visit.params().items()?;
     let place = visit.params().past_place(client).await?;
     let root = &visit.request.console.settings.s3_root;
     let may_expose = has_other_access(client, root, place.path.as_str(), place.at).await;

@@ -69,7 +69,8 @@ struct File<'a> {
 }
 
 pub(crate) async fn file(visit: &Visit, asked: &PageLocation, pair: &Pair) -> Result<Response> {
-    let (node, existed) = (pair.node(), pair.then().is_some() || !asked.is_past());
+    let node = pair.node();
+    let existed = pair.then().is_some() || !asked.is_past();
     let place = &if existed { asked.clone() } else { asked.present() };
     let media = Media::of(&node.name);
     let text = async {
@@ -84,7 +85,8 @@ pub(crate) async fn file(visit: &Visit, asked: &PageLocation, pair: &Pair) -> Re
     let has_older = events.len() > VERSIONS;
     events.truncate(VERSIONS);
     // A read error does not fail the page, because the list of versions is needed most when the content is unreadable.
-    let (text, problem) = (text.clone().ok().flatten(), text.err());
+    let problem = text.err();
+    let text = text.clone().ok().flatten();
     let page = File {
         place,
         token: visit.token(),
@@ -122,7 +124,8 @@ async fn read(visit: &Visit, place: &PageLocation, most: usize) -> Result<(bytes
 /// Returns the file's path in the present, which differs if a parent folder was renamed, and the file's newest
 /// versions.
 async fn history(visit: &Visit, place: &PageLocation) -> Result<(PageLocation, Vec<Version>)> {
-    let (client, folder) = (visit.client(), place.parent());
+    let client = visit.client();
+    let folder = place.parent();
     let mut directory = client.at(folder.at).stat(folder.path.as_str()).await?.inode;
     let path = place.name().to_owned();
     // Fetch one more version than the page lists, because describing a version requires the one before it.
@@ -150,17 +153,16 @@ async fn history(visit: &Visit, place: &PageLocation) -> Result<(PageLocation, V
         names.push(above.name);
     }
     names.reverse();
-    let (path, at) = (
-        CleanPath::parse(&format!("/{}", names.join("/")))?,
-        Moment::PRESENT,
-    );
+    let path = CleanPath::parse(&format!("/{}", names.join("/")))?;
+    let at = Moment::PRESENT;
     Ok((PageLocation { path, at }, versions))
 }
 
 /// Builds the rows of a file's history, newest first. The servers record who ended each version, and that user is the
 /// author of the next version.
 fn events(place: &PageLocation, shown_node: &Node, versions: &[Version]) -> Vec<Event> {
-    let (mut events, mut before) = (Vec::new(), None::<(&Version, PageLocation)>);
+    let mut events = Vec::new();
+    let mut before = None::<(&Version, PageLocation)>;
     // The stamp at which a mount began to write the next version.
     let mut interim = None;
     for (number, version) in versions.iter().enumerate() {
@@ -286,7 +288,8 @@ pub(crate) async fn diff(visit: &Visit) -> Result<Response> {
         };
         Ok::<_, Failure>((text.ok_or_else(refused)?, Time::of_change(node.version)))
     };
-    let ((old, old_time), (new, new_time)) = (text(&from).await?, text(&place).await?);
+    let (old, old_time) = text(&from).await?;
+    let (new, new_time) = text(&place).await?;
     let compared = tokio::task::spawn_blocking(move || hunks(&old, &new)).await;
     let (hunks, is_cut) = compared.map_err(|error| Failure::invalid(error.to_string()))?;
     let page = Difference {
@@ -304,7 +307,8 @@ fn hunks(old: &str, new: &str) -> (Vec<Vec<Line>>, bool) {
         .timeout(Duration::from_secs(1))
         .diff_lines(old, new);
     let number = |index: Option<usize>| index.map_or(String::new(), |index| (index + 1).to_string());
-    let (mut hunks, mut left) = (Vec::new(), LINES);
+    let mut hunks = Vec::new();
+    let mut left = LINES;
     for group in diff.grouped_ops(CONTEXT) {
         let changes = group.iter().flat_map(|op| diff.iter_changes(op));
         let lines = changes.take(left).map(|change| {
@@ -313,7 +317,8 @@ fn hunks(old: &str, new: &str) -> (Vec<Vec<Line>>, bool) {
                 ChangeTag::Delete => ("deleted", "−"),
                 ChangeTag::Insert => ("added", "+"),
             };
-            let (old, new) = (number(change.old_index()), number(change.new_index()));
+            let old = number(change.old_index());
+            let new = number(change.new_index());
             let text = change.value().trim_end_matches(['\n', '\r']).to_owned();
             Line {
                 kind,

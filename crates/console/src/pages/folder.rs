@@ -86,9 +86,10 @@ impl Row {
             icon: icon_of(node),
             is_folder: is_folder(node),
             link_to: shown(&node.link_to).into_owned(),
-            size: match node.kind() == Kind::File || has_totals {
-                true => size(node.size),
-                false => String::new(),
+            size: if node.kind() == Kind::File || has_totals {
+                size(node.size)
+            } else {
+                String::new()
             },
             items: if has_totals {
                 count(node.files, "item")
@@ -148,14 +149,14 @@ struct Folder<'a> {
 
 /// Shows the folder or the file at the requested path. A symbolic link redirects to its target.
 pub(crate) async fn files(visit: &Visit) -> Result<Response> {
-    let (client, place) = (visit.client(), visit.params().place(visit.client()).await?);
-    let pair = match place.is_past() {
-        true => {
-            let present = place.present();
-            let (then, now) = tokio::try_join!(place.find(client), present.find(client))?;
-            Pair::of(then, now)
-        }
-        false => None,
+    let client = visit.client();
+    let place = visit.params().place(visit.client()).await?;
+    let pair = if place.is_past() {
+        let present = place.present();
+        let (then, now) = tokio::try_join!(place.find(client), present.find(client))?;
+        Pair::of(then, now)
+    } else {
+        None
     };
     let pair = match pair {
         Some(pair) => pair,
@@ -167,10 +168,12 @@ pub(crate) async fn files(visit: &Visit) -> Result<Response> {
         Kind::Symlink => {
             // Resolve the link once, so that a dangling link or a loop fails here instead of redirecting.
             client.at(place.at).stat(place.path.as_str()).await?;
-            let (to, at) = (&pair.node().link_to, place.at);
-            let path = match to.starts_with('/') {
-                true => CleanPath::parse(to)?,
-                false => CleanPath::parse(&format!("{}/{to}", place.parent().path.as_str()))?,
+            let to = &pair.node().link_to;
+            let at = place.at;
+            let path = if to.starts_with('/') {
+                CleanPath::parse(to)?
+            } else {
+                CleanPath::parse(&format!("{}/{to}", place.parent().path.as_str()))?
             };
             Ok(redirect(&PageLocation { path, at }.url("files")))
         }
@@ -179,7 +182,8 @@ pub(crate) async fn files(visit: &Visit) -> Result<Response> {
 
 async fn folder(visit: &Visit, place: &PageLocation, pair: &Pair) -> Result<Response> {
     let params = visit.params();
-    let (filter, after) = (params.get("filter").trim(), params.get("after"));
+    let filter = params.get("filter").trim();
+    let after = params.get("after");
     let only_changes = place.is_past() && params.has("changes");
     let in_subfolders = params.has("subfolders");
     let order = Order::parse(params.get("sort"))?;
@@ -288,7 +292,8 @@ fn summary(folder: &Node) -> String {
     let of = |limit: Option<u64>, show: fn(u64) -> String| {
         limit.map_or(String::new(), |limit| format!(" of {}", show(limit)))
     };
-    let (bytes, files) = (of(quota.bytes, size), of(quota.files, crate::text::number));
+    let bytes = of(quota.bytes, size);
+    let files = of(quota.files, crate::text::number);
     format!(
         "{}{bytes} in {}{files}",
         size(folder.size),
@@ -329,7 +334,10 @@ pub(crate) async fn inside(visit: &Visit) -> Result<Response> {
         },
     );
     (plan.time_limit, plan.tries) = (Some(COMPARISON), false);
-    let (mut bytes, mut items, mut changes, mut is_there) = (0_u64, 0, 0, false);
+    let mut bytes = 0_u64;
+    let mut items = 0;
+    let mut changes = 0;
+    let mut is_there = false;
     let summary = plan.preview(|step| {
         if step.to.path.len() <= place.path.as_str().len() {
             is_there = step.pair.now().is_some_and(is_folder);

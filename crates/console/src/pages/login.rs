@@ -26,11 +26,13 @@ struct Login<'a> {
 
 /// Shows the sign-in form. If `returns` is set, the browser returns to the requested page after the sign-in.
 pub(crate) fn form(request: &Request, returns: bool, problem: Option<&str>) -> Result<Response> {
-    let next = match returns {
-        true => format!("{}?{}", request.view, request.query),
-        false => request.params.get("next").to_owned(),
+    let next = if returns {
+        format!("{}?{}", request.view, request.query)
+    } else {
+        request.params.get("next").to_owned()
     };
-    let (next, key) = (encode(&next), request.params.get("key"));
+    let next = encode(&next);
+    let key = request.params.get("key");
     let providers = request
         .console
         .settings
@@ -58,7 +60,8 @@ pub(crate) fn form(request: &Request, returns: bool, problem: Option<&str>) -> R
 }
 
 pub(crate) async fn by_key(request: &Request) -> Result<Response> {
-    let (id, secret) = (request.params.get("key").trim(), request.params.get("secret"));
+    let id = request.params.get("key").trim();
+    let secret = request.params.get("secret");
     request.take_turn().await?;
     // A secret that is pasted often has a space or a line break at its end.
     let is_right = |key: &ScopedKey| {
@@ -139,9 +142,10 @@ pub(super) fn set_cookie(request: &Request, response: &mut Response, name: &str,
 fn own_view(next: &str) -> &str {
     let view = next.split('?').next().unwrap_or_default();
     let is_view = !view.is_empty() && view.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
-    match is_view && next.bytes().all(|byte| byte.is_ascii_graphic()) {
-        true => next.trim_end_matches('?'),
-        false => "files",
+    if is_view && next.bytes().all(|byte| byte.is_ascii_graphic()) {
+        next.trim_end_matches('?')
+    } else {
+        "files"
     }
 }
 

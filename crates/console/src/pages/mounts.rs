@@ -16,7 +16,8 @@ struct Mounts<'a> {
 }
 
 pub(crate) async fn mounts(visit: &Visit) -> Result<Response> {
-    let (token, mut mounts) = (visit.token(), visit.client().mounts().await?);
+    let token = visit.token();
+    let mut mounts = visit.client().mounts().await?;
     for mount in &mut mounts {
         mount.description = shown(&mount.description).to_string();
     }

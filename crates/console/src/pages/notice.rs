@@ -57,12 +57,14 @@ impl Notice {
             .number("before")
             .ok()
             .map(|stamp| place.at(Moment::of_change(stamp)));
-        let (mut undo, mut review) = (None, None);
+        let mut undo = None;
+        let mut review = None;
         let text = match params.get("done") {
             "deleted" => {
-                match items.is_empty() {
-                    true => review = before.map(|before| before.url("restore") + "&keep=1"),
-                    false => undo = before.map(|before| before.url("undelete") + &selection(&items)),
+                if items.is_empty() {
+                    review = before.map(|before| before.url("restore") + "&keep=1");
+                } else {
+                    undo = before.map(|before| before.url("undelete") + &selection(&items));
                 }
                 format!("Deleted {what}.")
             }

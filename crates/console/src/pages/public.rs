@@ -48,10 +48,8 @@ impl<'v> Lookup<'v> {
 }
 
 pub(crate) async fn switch(visit: &Visit) -> Result<Response> {
-    let (place, root) = (
-        visit.params().present_place()?,
-        &visit.request.console.settings.s3_root,
-    );
+    let place = visit.params().present_place()?;
+    let root = &visit.request.console.settings.s3_root;
     let kind = place.stat(visit.client()).await?.kind();
     let found =
         place_of(root, place.path.as_str(), kind == Kind::Directory).filter(|_| kind != Kind::Symlink);

@@ -60,7 +60,8 @@ pub(super) async fn foresee(
     mode: Mode,
     mut observe: impl FnMut(&Step),
 ) -> Result<(Summary, Exposure)> {
-    let (mut plan, mut exposure) = (place.restore(visit.client(), mode), Exposure::default());
+    let mut plan = place.restore(visit.client(), mode);
+    let mut exposure = Exposure::default();
     plan.time_limit = Some(COUNTING);
     let summary = plan.preview(|step| {
         exposure.add(&visit.request.console.settings.s3_root, step);
@@ -89,12 +90,15 @@ const PREVIEWED: Mode = Mode::Restore {
 };
 
 pub(crate) async fn preview(visit: &Visit) -> Result<Response> {
-    let (client, place) = (visit.client(), visit.params().past_place(visit.client()).await?);
-    let (mut lines, mut unlisted) = (Vec::new(), 0);
+    let client = visit.client();
+    let place = visit.params().past_place(visit.client()).await?;
+    let mut lines = Vec::new();
+    let mut unlisted = 0;
     let mut deletes = 0;
     let foreseen = foresee(visit, &place, PREVIEWED, |step| {
         deletes ^= digest_of_delete(step);
-        let (action, icon) = (step.effect(), icon_of(step.pair.node()));
+        let action = step.effect();
+        let icon = icon_of(step.pair.node());
         let path = match step.to.path.strip_prefix(place.path.as_str()) {
             Some("") => place.title(),
             below => shown(below.map_or(&step.to.path, |below| below.trim_start_matches('/'))).into_owned(),
@@ -123,12 +127,14 @@ pub(crate) async fn preview(visit: &Visit) -> Result<Response> {
 }
 
 pub(crate) async fn restore(visit: &Visit) -> Result<Response> {
-    let (client, place) = (visit.client(), visit.params().past_place(visit.client()).await?);
+    let client = visit.client();
+    let place = visit.params().past_place(visit.client()).await?;
     let before = match place.present().find(client).await? {
         Some(_) if has_history(client).await? => Some(client.present_moment(place.path.as_str()).await?),
         Some(_) | None => None,
     };
-    let (deletes, stand_ins) = (!visit.params().has("keep"), visit.params().has("stand-ins"));
+    let deletes = !visit.params().has("keep");
+    let stand_ins = visit.params().has("stand-ins");
     if let (Ok(deleted), Ok(exposed)) = (visit.params().number("deleted"), visit.params().number("exposed")) {
         let mut digest = 0;
         let (summary, exposure) =

@@ -70,7 +70,8 @@ impl From<&DataServer> for Server {
     fn from(server: &DataServer) -> Self {
         let action = |label, view, more| (label, format!("{view}?server={}{more}", encode(&server.id)));
         let drain = || action("Drain", "drain", "");
-        let (mut until, undrain) = (None, || vec![action("End drain", "drain", "&end=1")]);
+        let mut until = None;
+        let undrain = || vec![action("End drain", "drain", "&end=1")];
         let (level, state, actions) = match server.state {
             DataServerState::Alive => (
                 Level::Good,
@@ -156,11 +157,10 @@ struct Stop<'a> {
 }
 
 pub(crate) async fn form(visit: &Visit) -> Result<Response> {
-    let (view, server) = (
-        visit.request.view.as_str(),
-        visit.params().typed("server", "the server")?,
-    );
-    let (is_drain, ends) = (view == "drain", visit.params().has("end"));
+    let view = visit.request.view.as_str();
+    let server = visit.params().typed("server", "the server")?;
+    let is_drain = view == "drain";
+    let ends = visit.params().has("end");
     let risks = check_stop(visit.client(), &[server.to_owned()]).await?;
     let title = &match (is_drain, ends) {
         (true, false) => format!("Drain {server}"),

@@ -34,7 +34,8 @@ struct Share<'a> {
 }
 
 async fn page(visit: &Visit, place: &PageLocation, link: Option<(String, Time)>) -> Result<Response> {
-    let (token, node) = (visit.token(), place.stat(visit.client()).await?);
+    let token = visit.token();
+    let node = place.stat(visit.client()).await?;
     let public = Lookup::at(visit, place).await?.public(place, &node);
     let at = place_of(
         &visit.request.console.settings.s3_root,
@@ -78,9 +79,10 @@ fn signed(place: &PageLocation, key: &str, until_ms: i64) -> String {
 /// Pins `place` to one moment, and fails if its path contains a symbolic link at that moment. Otherwise anyone with
 /// write access there could redirect a share link to any file that the link's creator may read.
 async fn without_links(client: &Client, place: &PageLocation) -> Result<PageLocation> {
-    let place = match place.is_past() {
-        true => place.clone(),
-        false => place.at(client.present_moment(place.path.as_str()).await?),
+    let place = if place.is_past() {
+        place.clone()
+    } else {
+        place.at(client.present_moment(place.path.as_str()).await?)
     };
     for part in place.ancestors().iter().chain([&place]) {
         if part.stat(client).await?.kind() == Kind::Symlink {
@@ -164,7 +166,8 @@ fn endpoint(visit: &Visit) -> String {
 }
 
 pub(crate) fn commands(visit: &Visit) -> Result<Response> {
-    let (place, settings) = (visit.params().present_place()?, &visit.request.console.settings);
+    let place = visit.params().present_place()?;
+    let settings = &visit.request.console.settings;
     let endpoint = endpoint(visit);
     let mut commands = Vec::new();
     let prefix = prefix_of(place.path.as_str(), &settings.s3_root);

@@ -38,10 +38,8 @@ pub(crate) async fn step(request: &Request) -> Result<Response> {
         Err(why) => return refused(request, why),
     };
     let next = Some(encode(request.params.get("next"))).filter(|next| next.len() <= MAX_NEXT);
-    let (mut response, cookie) = (
-        redirect(&url),
-        format!("{}:{}", attempt.cookie(), next.unwrap_or_default()),
-    );
+    let mut response = redirect(&url);
+    let cookie = format!("{}:{}", attempt.cookie(), next.unwrap_or_default());
     set_cookie(
         request,
         &mut response,
@@ -53,7 +51,8 @@ pub(crate) async fn step(request: &Request) -> Result<Response> {
 }
 
 async fn finish(request: &Request, sign_on: &SignOn) -> Result<Response> {
-    let (console, name) = (&request.console, cookie_name(request.params.get("state")));
+    let console = &request.console;
+    let name = cookie_name(request.params.get("state"));
     let (attempt, next) = request
         .cookie(&name)
         .and_then(|it| it.split_once(':'))

@@ -84,9 +84,12 @@ pub(crate) async fn quotas(visit: &Visit) -> Result<Response> {
 
 /// Searches for folders with a quota. Returns them by path, and whether the search has covered the whole tree.
 async fn search(client: &Client) -> Result<(BTreeMap<String, (PageLocation, Node)>, bool)> {
-    let (path, at) = (CleanPath::root(), Moment::PRESENT);
+    let path = CleanPath::root();
+    let at = Moment::PRESENT;
     let mut level = vec![(PageLocation { path, at }, client.stat("/").await?)];
-    let (mut found, mut left, mut is_complete) = (BTreeMap::new(), SEARCHED.0, true);
+    let mut found = BTreeMap::new();
+    let mut left = SEARCHED.0;
+    let mut is_complete = true;
     while !level.is_empty() {
         // Skip folders without subfolders. A folder's link count is two, plus one for each subfolder.
         let parents = level
@@ -115,7 +118,8 @@ async fn search(client: &Client) -> Result<(BTreeMap<String, (PageLocation, Node
 
 async fn folders_in(client: &Client, parent: PageLocation) -> Result<(Vec<(PageLocation, Node)>, bool)> {
     let mut pages = client.pages(parent.path.as_str(), "")?.after("", SEARCHED.1);
-    let (mut folders, mut names) = (Vec::new(), 0);
+    let mut folders = Vec::new();
+    let mut names = 0;
     while let Some(nodes) = pages.next().await? {
         names += nodes.len();
         let nodes = nodes.into_iter().filter(is_folder);
@@ -134,7 +138,8 @@ async fn folders_in(client: &Client, parent: PageLocation) -> Result<(Vec<(PageL
 
 pub(crate) async fn set_quota(visit: &Visit) -> Result<Response> {
     let params = visit.params();
-    let (path, at) = (params.typed_path("folder")?, Moment::PRESENT);
+    let path = params.typed_path("folder")?;
+    let at = Moment::PRESENT;
     let typed = |name| Some(params.get(name).trim()).filter(|typed| !typed.is_empty());
     let count = |typed: &str| {
         typed
@@ -166,7 +171,8 @@ pub(crate) async fn snapshots(visit: &Visit) -> Result<Response> {
     past.snapshots
         .sort_by_key(|snapshot| std::cmp::Reverse(snapshot.at));
     let snapshots = past.snapshots.into_iter().map(|snapshot| {
-        let (path, at) = (CleanPath::root(), Moment::of_change(snapshot.at));
+        let path = CleanPath::root();
+        let at = Moment::of_change(snapshot.at);
         let holds_space = past.holding_space.contains(&snapshot.name);
         (snapshot.name, PageLocation { path, at }, holds_space)
     });
@@ -179,15 +185,16 @@ pub(crate) async fn snapshots(visit: &Visit) -> Result<Response> {
 }
 
 pub(crate) async fn change_snapshot(visit: &Visit) -> Result<Response> {
-    let (client, name) = (visit.client(), visit.params().typed("name", "the name")?);
-    match visit.params().has("delete") {
-        true => client.delete_snapshot(name).await?,
-        false if times::is_never_a_name(name) => {
-            return Err(Failure::invalid(format!(
-                "'{name}' is a time, and cannot be a name"
-            )));
-        }
-        false => drop(client.create_snapshot(name).await?),
+    let client = visit.client();
+    let name = visit.params().typed("name", "the name")?;
+    if visit.params().has("delete") {
+        client.delete_snapshot(name).await?;
+    } else if times::is_never_a_name(name) {
+        return Err(Failure::invalid(format!(
+            "'{name}' is a time, and cannot be a name"
+        )));
+    } else {
+        drop(client.create_snapshot(name).await?);
     }
     Ok(redirect("snapshots"))
 }

@@ -23,15 +23,14 @@ const STALL: Duration = Duration::from_secs(120);
 /// Prepares an upload: either creates a folder, or tests whether a large file would be accepted. The test is needed
 /// because a browser sends the whole file before it reads an error.
 pub(crate) async fn prepare(visit: &Visit) -> Result<Response> {
-    let (client, place) = (visit.client(), visit.params().present_place()?);
+    let client = visit.client();
+    let place = visit.params().present_place()?;
     let path = place.path.as_str();
     if visit.params().has("size") {
         check_place(visit, &place).await?;
         let allocated = client.allocate(path, visit.params().number("size")?).await?;
-        let (inode, first_block) = (
-            allocated.inode,
-            allocated.blocks.first().map_or(0, |block| block.id),
-        );
+        let inode = allocated.inode;
+        let first_block = allocated.blocks.first().map_or(0, |block| block.id);
         client
             .change(Operation::Abandon(Abandon { inode, first_block }))
             .await?;
@@ -52,8 +51,11 @@ async fn check_place(visit: &Visit, place: &PageLocation) -> Result<()> {
 }
 
 pub(crate) async fn upload(visit: &Visit, body: Incoming) -> Result<Response> {
-    let (files, params, place) = (&visit.files, visit.params(), visit.params().present_place()?);
-    let (path, size) = (place.path.as_str(), params.number("size")?);
+    let files = &visit.files;
+    let params = visit.params();
+    let place = visit.params().present_place()?;
+    let path = place.path.as_str();
+    let size = params.number("size")?;
     check_place(visit, &place).await?;
     let begun = match files.begin_small(size) {
         Some(begun) => begun,

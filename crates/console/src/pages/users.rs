@@ -154,7 +154,9 @@ async fn user(visit: &Visit, name: &str) -> Result<Response> {
 }
 
 pub(crate) async fn change(visit: &Visit) -> Result<Response> {
-    let (client, params, view) = (visit.client(), visit.params(), &visit.request.view);
+    let client = visit.client();
+    let params = visit.params();
+    let view = &visit.request.view;
     let account = params.typed("user", "the name of the user")?;
     let mut back = format!("{view}?user={}", encode(account));
     // A single sign-on session has only some of its user's rights, so the MetaServers only let it add keys. The
@@ -240,7 +242,8 @@ async fn invite(visit: &Visit, account: &str, label: &str, back: &str) -> Result
     }
     let (made, key) = visit.client().invite(account, entrance).await?;
     visit.client().label_new_key(account, &key, label).await?;
-    let (key, text) = (&key, &invitation::text(&made));
+    let key = &key;
+    let text = &invitation::text(&made);
     visit.page(
         &visit.request.view,
         "Invitation",

@@ -81,16 +81,19 @@ fn size_of(path: &Path, depth: usize) -> (u64, u64) {
 /// either disk fails.
 pub fn convert(old: &Path, new: &Path, key_files: &[PathBuf]) -> Result<Converted> {
     let from = Top(old.canonicalize().map_err(|error| with_path(old, &error))?);
-    let (whole, existed) = (std::path::absolute(new)?, new.exists());
+    let whole = std::path::absolute(new)?;
+    let existed = new.exists();
     let above = whole.ancestors().find_map(|path| path.canonicalize().ok());
     if above.is_some_and(|above| above.starts_with(&from.0) || existed && from.0.starts_with(above)) {
-        let (old, new) = (old.display(), new.display());
+        let old = old.display();
+        let new = new.display();
         return Err(refused(format!(
             "{old} and {new} are the same directory, or inside each other"
         )));
     }
     Keys::read(key_files, old)?;
-    let (keys, data) = (Keys::read(key_files, new)?, data_in(&from.0));
+    let keys = Keys::read(key_files, new)?;
+    let data = data_in(&from.0);
     if fscrypt::is_encrypted(&data) && data != from.0 {
         from.unlock(&keys)?;
     }
@@ -105,7 +108,8 @@ pub fn convert(old: &Path, new: &Path, key_files: &[PathBuf]) -> Result<Converte
         .parent()
         .filter(|dir| dir.join(LOCK).exists() && has_server(dir))
     {
-        let (old, whole) = (old.display(), whole.display());
+        let old = old.display();
+        let whole = whole.display();
         return Err(refused(format!("{old} is only a part of {whole}: convert that")));
     }
     // After a `minfs server` has grown into a cluster, its MetaServer and DataServer lock only their own
@@ -122,7 +126,8 @@ pub fn convert(old: &Path, new: &Path, key_files: &[PathBuf]) -> Result<Converte
     check_not_inherited(new)?;
     durable::create_dir_all(new)?;
     let to = Top(new.canonicalize()?);
-    let (work, name) = (to.0.join(CONVERTING), to.0.display().to_string());
+    let work = to.0.join(CONVERTING);
+    let name = to.0.display().to_string();
     if !is_due(&from, &to)? {
         return Ok(Converted {
             is_old_disabled: true,
@@ -132,18 +137,19 @@ pub fn convert(old: &Path, new: &Path, key_files: &[PathBuf]) -> Result<Converte
     // Add a dummy key to test for fscrypt support, so that an unsuitable file system is refused before any file is
     // written to the destination.
     fscrypt::add_key(&to.0, &[0; 64])?;
-    let ((needed, files), copied, disk) = (size_of(&data, 0), size_of(&work, 0), FreeSpace::of(&to.0)?);
-    let (free, lacking) = (
-        disk.bytes + copied.0,
-        (files + NEEDED_INODES).saturating_sub(disk.inodes.saturating_add(copied.1)),
-    );
+    let (needed, files) = size_of(&data, 0);
+    let copied = size_of(&work, 0);
+    let disk = FreeSpace::of(&to.0)?;
+    let free = disk.bytes + copied.0;
+    let lacking = (files + NEEDED_INODES).saturating_sub(disk.inodes.saturating_add(copied.1));
     if lacking > 0 {
         return Err(refused(format!(
             "the copy needs {lacking} more free inodes in {name} (df -i). Nothing was copied"
         )));
     }
     if needed > free {
-        let (needed, missing) = (needed.div_ceil(1 << 20), (needed - free).div_ceil(1 << 20));
+        let missing = (needed - free).div_ceil(1 << 20);
+        let needed = needed.div_ceil(1 << 20);
         return Err(refused(format!(
             "the copy needs {needed} MiB, and {missing} MiB of them are missing in {name}. Nothing was copied"
         )));
@@ -192,9 +198,10 @@ pub fn convert(old: &Path, new: &Path, key_files: &[PathBuf]) -> Result<Converte
                 fs::remove_file(&reserve),
                 fs::remove_dir_all(reserve.with_file_name("inodes")),
             ];
-            match freed.iter().any(io::Result::is_ok) {
-                true => syncfs(File::open(dir)?).map_or(Err(error), |()| disable(dir, &name)),
-                false => Err(error),
+            if freed.iter().any(io::Result::is_ok) {
+                syncfs(File::open(dir)?).map_or(Err(error), |()| disable(dir, &name))
+            } else {
+                Err(error)
             }
         });
         match disabled {
@@ -213,7 +220,8 @@ pub fn convert(old: &Path, new: &Path, key_files: &[PathBuf]) -> Result<Converte
 /// Returns `true` if `from` still has to be copied to `to`, and `false` if the conversion is already complete. Fails if
 /// `to` contains other data, or if `from` was already converted into another directory.
 fn is_due(from: &Top, to: &Top) -> Result<bool> {
-    let (old, new) = (from.0.display(), to.0.display());
+    let old = from.0.display();
+    let new = to.0.display();
     let source = fs::read(to.0.join(LOCK).join(SOURCE)).ok();
     let is_ours = source.map(|source| source == from.0.as_os_str().as_encoded_bytes());
     let is_begun = to.0.join(CONVERTING).exists();
@@ -235,7 +243,8 @@ fn is_due(from: &Top, to: &Top) -> Result<bool> {
 /// Replaces the lock file of `dir` with a directory. No release of MinFS can then lock `dir`, so no server starts
 /// there.
 fn disable(dir: &Path, moved_to: &str) -> io::Result<()> {
-    let (lock, new) = (dir.join(LOCK), dir.join("lock.new"));
+    let lock = dir.join(LOCK);
+    let new = dir.join("lock.new");
     let place = if lock.is_dir() { &lock } else { &new };
     durable::create_dir_all(place)?;
     own_like(place, &fs::metadata(dir)?)?;
@@ -252,11 +261,10 @@ fn disable(dir: &Path, moved_to: &str) -> io::Result<()> {
 /// Gives `path` the owner and group of `original`. Does nothing unless the process runs as root, because only root can
 /// change owners and only root needs to.
 fn own_like(path: &Path, original: &fs::Metadata) -> io::Result<()> {
-    match rustix::process::geteuid().is_root() {
-        true => {
-            lchown(path, Some(original.uid()), Some(original.gid())).map_err(|error| with_path(path, &error))
-        }
-        false => Ok(()),
+    if rustix::process::geteuid().is_root() {
+        lchown(path, Some(original.uid()), Some(original.gid())).map_err(|error| with_path(path, &error))
+    } else {
+        Ok(())
     }
 }
 
@@ -295,7 +303,8 @@ impl Copy<'_> {
             }
         }
         for name in names(from)? {
-            let (from, to) = (from.join(&name), to.join(&name));
+            let from = from.join(&name);
+            let to = to.join(&name);
             if name == "lost+found" || name == "lock.new" || (self.is_lock)(&from) {
                 continue;
             }
@@ -309,7 +318,8 @@ impl Copy<'_> {
             let kept = fs::read_link(&from).ok().filter(is_kept);
             let elsewhere = from.is_symlink().then(|| from.canonicalize().ok()).flatten();
             if let Some(place) = elsewhere.filter(|_| self.is_check && (found.is_dir() || found.is_file())) {
-                let (name, place) = (name.to_string_lossy(), place.display());
+                let name = name.to_string_lossy();
+                let place = place.display();
                 self.warnings.push(match kept {
                     Some(_) => format!("{name} stays a link to {place}, which is not encrypted by this"),
                     None => format!("a part of the old data is in {place}: wipe that, too"),
@@ -370,7 +380,8 @@ fn remove(path: &Path) -> io::Result<()> {
 
 /// Returns whether `copy` has the same content as `original`. The copy is read from its disk, not from the page cache.
 fn is_same(original: &Path, copy: &Path) -> io::Result<bool> {
-    let (original, Ok(copy)) = (File::open(original)?, File::open(copy)) else {
+    let original = File::open(original)?;
+    let Ok(copy) = File::open(copy) else {
         return Ok(false);
     };
     if original.metadata()?.len() != copy.metadata()?.len() {
@@ -379,7 +390,8 @@ fn is_same(original: &Path, copy: &Path) -> io::Result<bool> {
     fadvise(&copy, 0, None, Advice::DontNeed)?;
     let [mut original, mut copy] = [original, copy].map(|file| BufReader::with_capacity(256 << 10, file));
     loop {
-        let (one, other) = (original.fill_buf()?, copy.fill_buf()?);
+        let one = original.fill_buf()?;
+        let other = copy.fill_buf()?;
         let length = one.len().min(other.len());
         if length == 0 || one[..length] != other[..length] {
             return Ok(one.is_empty() && other.is_empty());

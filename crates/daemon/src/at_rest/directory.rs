@@ -41,9 +41,10 @@ pub(super) struct Top(pub PathBuf);
 /// Returns the path of the data in the data directory `dir`: the subdirectory `encrypted/` if `dir` is encrypted,
 /// otherwise `dir` itself. Encrypted data is readable only if it was unlocked since its disk was mounted.
 pub fn data_in(dir: &Path) -> PathBuf {
-    match Top(dir.to_owned()).is_encrypted() {
-        true => dir.join(DATA),
-        false => dir.to_owned(),
+    if Top(dir.to_owned()).is_encrypted() {
+        dir.join(DATA)
+    } else {
+        dir.to_owned()
     }
 }
 
@@ -76,15 +77,18 @@ pub(super) fn parts(dir: &Path) -> Vec<PathBuf> {
         path != dir && name.as_encoded_bytes().iter().all(u8::is_ascii_hexdigit)
     };
     let is_part = |entry: &fs::DirEntry| {
-        let (path, Ok(kind)) = (entry.path(), entry.file_type()) else {
+        let path = entry.path();
+        let Ok(kind) = entry.file_type() else {
             return false;
         };
-        match kind.is_symlink() {
-            true => path.is_dir() || path.is_file() && path.strip_prefix(dir).is_ok_and(has_files),
-            false => kind.is_dir() && !is_numbered(&path) && !path.ends_with("lost+found"),
+        if kind.is_symlink() {
+            path.is_dir() || path.is_file() && path.strip_prefix(dir).is_ok_and(has_files)
+        } else {
+            kind.is_dir() && !is_numbered(&path) && !path.ends_with("lost+found")
         }
     };
-    let (mut all, mut begin) = (vec![dir.to_owned()], 0);
+    let mut all = vec![dir.to_owned()];
+    let mut begin = 0;
     for _ in 0..DEPTH {
         let named = all[begin..].iter().filter(|path| !is_numbered(path));
         let entries = named.flat_map(fs::read_dir).flatten().flatten();
@@ -175,13 +179,12 @@ impl Top {
             let name = entry?.file_name();
             if !name.as_encoded_bytes().starts_with(b".") && !HARMLESS.iter().any(|known| name == *known) {
                 let dir = self.0.display();
-                return Err(Error::Key(match has_server(&self.0) {
-                    true => format!(
-                        "{dir} has data that are not encrypted. Convert it: `minfs encrypt {dir} NEW`"
-                    ),
-                    false => format!(
+                return Err(Error::Key(if has_server(&self.0) {
+                    format!("{dir} has data that are not encrypted. Convert it: `minfs encrypt {dir} NEW`")
+                } else {
+                    format!(
                         "only an empty directory can become encrypted, and {dir} has {name:?}. Is its disk mounted?"
-                    ),
+                    )
                 }));
             }
         }
@@ -190,7 +193,8 @@ impl Top {
 
     /// Reads the wrapped key from the file `name`. Returns `None` if the file is missing or damaged.
     fn copy(&self, name: &str) -> io::Result<Option<Wrapped>> {
-        let (path, mut bytes) = (self.0.join(name), Vec::new());
+        let path = self.0.join(name);
+        let mut bytes = Vec::new();
         match File::open(&path).and_then(|file| file.take(key::MAX_BYTES).read_to_end(&mut bytes)) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(with_path(&path, &error)),
             Ok(_) | Err(_) => Ok(Wrapped::parse(&bytes)),
@@ -200,16 +204,19 @@ impl Top {
     /// Unwraps the directory key, passes it to the kernel and returns it. Returns `None` if no directory key has been
     /// generated yet. Writes nothing.
     pub fn unlock(&self, keys: &Keys) -> Result<Option<(DirectoryKey, Identifier)>> {
-        let (dir, data) = (self.0.display(), self.0.join(DATA));
-        let wanted = match data.try_exists().map_err(|error| with_path(&data, &error))? {
-            false => None,
-            true => Some(fscrypt::key_of(&data).map_err(|error| with_path(&data, &error))?.ok_or_else(|| {
+        let dir = self.0.display();
+        let data = self.0.join(DATA);
+        let wanted = if data.try_exists().map_err(|error| with_path(&data, &error))? {
+            Some(fscrypt::key_of(&data).map_err(|error| with_path(&data, &error))?.ok_or_else(|| {
                 Error::Key(format!(
                     "{dir} is a plain copy of an encrypted directory, as `cp` and `rsync` make one. Run `minfs encrypt {dir} NEW`"
                 ))
-            })?),
+            })?)
+        } else {
+            None
         };
-        let (mut other_key, mut failure) = (None, None);
+        let mut other_key = None;
+        let mut failure = None;
         for name in COPIES {
             let copy = self.copy(name).map_err(|error| failure = Some(error));
             let Some(wrapped) = copy.ok().flatten() else {
@@ -292,7 +299,8 @@ impl Top {
         let gone = || io::Error::other(format!("{} has been emptied or unmounted", self.0.display()));
         let (key, _) = self.unlock(keys)?.ok_or_else(gone)?;
         Ok(self.store(&key, keys).map_err(|why| {
-            let (current, copies) = (keys.current().id(), COPIES.iter());
+            let current = keys.current().id();
+            let copies = COPIES.iter();
             let mut ids = copies.filter_map(|name| Some(self.copy(name).ok()??.key_id));
             (ids.find(|id| *id != current).unwrap_or(current), why)
         }))
@@ -317,7 +325,8 @@ impl Top {
         let mut due = Vec::from_iter(COPIES.into_iter().filter(|name| !is_current(name)));
         due.sort_by_key(|name| opens(name));
         for name in due {
-            let (path, wrapped) = (self.0.join(name), keys.current().wrap(key));
+            let path = self.0.join(name);
+            let wrapped = keys.current().wrap(key);
             let former = File::options().write(true).open(&path);
             let has_other = COPIES.iter().any(|other| *other != name && opens(other));
             match (durable::replace_file(&path, wrapped.as_bytes()), &former) {

@@ -87,7 +87,8 @@ fn explained(error: Errno) -> io::Error {
 pub(super) fn set_policy(dir: &Path, identifier: Identifier) -> io::Result<()> {
     // Version 2; AES-256-XTS for content; AES-256-CTS for names, which are padded to 32 bytes.
     let modes = [2, 1, 4, 3, 0, 0, 0, 0];
-    let (mut policy, dir) = (Policy { modes, identifier }, File::open(dir)?);
+    let mut policy = Policy { modes, identifier };
+    let dir = File::open(dir)?;
     // SAFETY: the first byte tells the kernel to read a version 2 policy, and `policy` has that layout.
     unsafe { ioctl(&dir, Updater::<SET_POLICY, _>::new(&mut policy)) }.map_err(explained)?;
     dir.sync_all()

@@ -48,7 +48,8 @@ impl OperatorKey {
     }
 
     fn cipher(&self) -> LessSafeKey {
-        let (extracted, info) = (Salt::new(HKDF_SHA256, &[]).extract(&self.0), [TITLE.as_bytes()]);
+        let extracted = Salt::new(HKDF_SHA256, &[]).extract(&self.0);
+        let info = [TITLE.as_bytes()];
         LessSafeKey::new(
             extracted
                 .expand(&info, &AES_256_GCM)
@@ -60,7 +61,8 @@ impl OperatorKey {
     /// Encrypts the directory key, and returns the text of its key file. The text ends with a checksum, so that a
     /// damaged file can be distinguished from a wrong key.
     pub fn wrap(&self, key: &DirectoryKey) -> String {
-        let (nonce, mut sealed): ([u8; NONCE_LEN], _) = (rand::random(), key.to_vec());
+        let nonce: [u8; NONCE_LEN] = rand::random();
+        let mut sealed = key.to_vec();
         self.cipher()
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut sealed)
             .expect("AES-GCM takes 64 bytes");
@@ -122,14 +124,17 @@ impl Keys {
             let refused =
                 |why: &dyn std::fmt::Display| Error::Key(format!("the key file {}: {why}", file.display()));
             let mut bytes = Vec::new();
-            let real = file.canonicalize().and_then(|real| match real.is_file() {
-                true => File::open(&real)?
-                    .take(MAX_BYTES)
-                    .read_to_end(&mut bytes)
-                    .map(|_| real),
-                false => Err(io::Error::other(
-                    "it must be a regular file, because it is read again and again",
-                )),
+            let real = file.canonicalize().and_then(|real| {
+                if real.is_file() {
+                    File::open(&real)?
+                        .take(MAX_BYTES)
+                        .read_to_end(&mut bytes)
+                        .map(|_| real)
+                } else {
+                    Err(io::Error::other(
+                        "it must be a regular file, because it is read again and again",
+                    ))
+                }
             });
             let real = real.map_err(|error| refused(&error))?;
             if dir.canonicalize().is_ok_and(|dir| real.starts_with(dir)) {
@@ -141,13 +146,13 @@ impl Keys {
                        server, `openssl rand -hex 32` makes one";
             all.extend(parse(&bytes).ok_or_else(|| refused(&why))?);
         }
-        match all.is_empty() {
-            true => Err(Error::Key("no key is given (--encryption-key-file)".to_owned())),
-            false => Ok(Keys {
-                all,
-                files: files.to_vec(),
-            }),
+        if all.is_empty() {
+            return Err(Error::Key("no key is given (--encryption-key-file)".to_owned()));
         }
+        Ok(Keys {
+            all,
+            files: files.to_vec(),
+        })
     }
 
     pub fn current(&self) -> &OperatorKey {
@@ -158,7 +163,8 @@ impl Keys {
     pub fn unwrapped(&self, wrapped: &Wrapped) -> Option<DirectoryKey> {
         let key = self.all.iter().find(|key| key.id() == wrapped.key_id)?;
         let (nonce, sealed) = wrapped.sealed.split_first_chunk()?;
-        let (nonce, mut sealed) = (Nonce::assume_unique_for_key(*nonce), sealed.to_vec());
+        let nonce = Nonce::assume_unique_for_key(*nonce);
+        let mut sealed = sealed.to_vec();
         (*key
             .cipher()
             .open_in_place(nonce, Aad::empty(), &mut sealed)
@@ -170,7 +176,8 @@ impl Keys {
     /// Returns warnings about key files that weaken the encryption of `dir`, because they are on the same disk or
     /// readable by every account.
     pub fn warnings(&self, dir: &Path) -> Vec<String> {
-        let (mut warnings, disk) = (Vec::new(), super::volume::disk_of(dir));
+        let mut warnings = Vec::new();
+        let disk = super::volume::disk_of(dir);
         for file in &self.files {
             let shown = file.display();
             if super::volume::disk_of(file) == disk {

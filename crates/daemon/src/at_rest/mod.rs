@@ -123,8 +123,10 @@ impl Arguments {
                 part.display()
             )));
         }
-        let (status, (checks, ended)) = (watch::Sender::new(Some(status(&keys))), mpsc::channel());
-        let (files, problems) = (self.key_files.clone(), Problems::default());
+        let status = watch::Sender::new(Some(status(&keys)));
+        let (checks, ended) = mpsc::channel();
+        let files = self.key_files.clone();
+        let problems = Problems::default();
         check_again(&top, &files, &status, &problems);
         let opened = Opened {
             data,
@@ -186,9 +188,10 @@ impl Arguments {
     /// # Errors
     /// Fails if the key is missing or wrong, if the directory cannot be used with the key, or if the disk fails.
     pub fn unlock_above(&self, file: &Path) -> Result<()> {
-        match Top::of(file).0 == file {
-            true => Ok(()),
-            false => self.unlock(file).map(drop),
+        if Top::of(file).0 == file {
+            Ok(())
+        } else {
+            self.unlock(file).map(drop)
         }
     }
 

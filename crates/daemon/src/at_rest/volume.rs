@@ -14,7 +14,8 @@ fn device_of(path: &Path) -> Option<PathBuf> {
 }
 
 fn in_sysfs(device: u64) -> PathBuf {
-    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    let major = rustix::fs::major(device);
+    let minor = rustix::fs::minor(device);
     let name = PathBuf::from(format!("/sys/dev/block/{major}:{minor}"));
     name.canonicalize().unwrap_or(name)
 }

@@ -108,7 +108,8 @@ async fn refuse_http2(mut socket: Socket) -> io::Result<()> {
     const WHY: &[u8] = b"this port is for S3 or monitoring, not for gRPC";
     let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
     let go_away = [0, 0, 8 + WHY.len() as u8, 7, 0, 0, 0, 0, 0];
-    let (last_stream, code) = ([0; 4], 0xd_u32.to_be_bytes());
+    let last_stream = [0; 4];
+    let code = 0xd_u32.to_be_bytes();
     socket
         .write_all(&[&settings[..], &go_away, &last_stream, &code, WHY].concat())
         .await?;

@@ -174,7 +174,8 @@ impl<P: Protocol> Acceptor<'_, P> {
                 (None, WhenFull::Refuse | WhenFull::Evict) => return self.table.refused(),
             }
         };
-        let (protocol, stop) = (self.protocol.clone(), self.stop.clone());
+        let protocol = self.protocol.clone();
+        let stop = self.stop.clone();
         self.threads.spawn(socket, async move |socket| {
             let _held = (place, stop.clone());
             let _ = Abortable::new(Box::pin(protocol.serve(socket, connection, stop)), aborted).await;

@@ -33,7 +33,8 @@ enum Open {
 }
 
 fn fields_of(text: &str) -> Vec<Field> {
-    let (mut fields, mut open) = (Vec::new(), Vec::new());
+    let mut fields = Vec::new();
+    let mut open = Vec::new();
     for (event, span) in Parser::new_from_str(text).map_while(Result::ok) {
         let word = match &event {
             Event::Scalar { value, .. } => value,
@@ -45,7 +46,8 @@ fn fields_of(text: &str) -> Vec<Field> {
             _ => continue,
         };
         let mut add = |name: String, key: &str| {
-            let (key, at) = (key.to_owned(), (span.start.line(), span.start.col() + 1));
+            let key = key.to_owned();
+            let at = (span.start.line(), span.start.col() + 1);
             fields.push(Field {
                 name: name.clone(),
                 key,

@@ -195,7 +195,8 @@ impl Guard {
     ) -> Status {
         let owner = caller.and_then(|caller| Some(caller.identity.as_ref()?.name.as_str()));
         let author = Author::of(owner, caller.map(|caller| caller.address));
-        let (operation, about) = (format!("{operation:?}Block"), format!("block {block}"));
+        let operation = format!("{operation:?}Block");
+        let about = format!("block {block}");
         self.record
             .turned_away(&author, &operation, &about, status.message());
         status
@@ -335,7 +336,8 @@ impl WriteOnce<'_> {
     /// Fails if the block has been erasure-coded. A write ticket can still be valid after the replicas were replaced by
     /// shards.
     pub async fn check_not_coded(&self) -> Result<(), Status> {
-        let (block, states) = (self.block, &self.guard.states);
+        let block = self.block;
+        let states = &self.guard.states;
         if block.shard().is_some() || !states.may_be_coded(block) {
             return Ok(());
         }
@@ -381,10 +383,10 @@ impl WriteOnce<'_> {
     /// Handles received data that differs from the existing block.
     fn differs(&mut self) -> Result<(), Status> {
         self.stored = None;
-        match self.may_replace() {
-            true => Ok(()),
-            false => Err(self.refuse("has other content already")),
+        if !self.may_replace() {
+            return Err(self.refuse("has other content already"));
         }
+        Ok(())
     }
 
     fn refuse(&self, why: &str) -> Status {

@@ -139,7 +139,8 @@ impl Share {
         if party == self.party {
             return Ok(self);
         }
-        let (shares, amount) = (self.shares.clone(), self.amount.load(Ordering::Relaxed));
+        let shares = self.shares.clone();
+        let amount = self.amount.load(Ordering::Relaxed);
         drop(self);
         shares.take(party, amount)
     }

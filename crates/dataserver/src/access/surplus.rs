@@ -84,9 +84,10 @@ impl Surplus {
             .shard()
             .map_or(size.bytes, |shard| shard.scheme.shard_bytes(size.bytes));
         let has_surplus = size.state() == State::Written && bytes < length;
-        match size.state() == State::Open || has_surplus && since.elapsed() < SLOWEST_DISK {
-            true => again.push_back(block),
-            false => drop(blocks.remove(&block)),
+        if size.state() == State::Open || has_surplus && since.elapsed() < SLOWEST_DISK {
+            again.push_back(block);
+        } else {
+            drop(blocks.remove(&block));
         }
         has_surplus.then_some(bytes)
     }

@@ -24,11 +24,13 @@ impl BlockStore {
     /// Stores whole blocks with their checksums. Small ones share a flush. Returns one result for each block, in the same order. A block whose
     /// result is `Ok` survives a power failure. Needs a tokio runtime.
     pub async fn put_all(&self, blocks: Vec<(BlockId, Vec<Bytes>, Checksums)>) -> Vec<io::Result<()>> {
-        let (mut small, mut large) = (Vec::new(), Vec::new());
+        let mut small = Vec::new();
+        let mut large = Vec::new();
         for (at, (block, pieces, checksums)) in blocks.into_iter().enumerate() {
-            match checksums.length() < self.inner.packed_below {
-                true => small.push((at, (block, SmallBlockData::new(pieces, checksums)))),
-                false => large.push(self.put_large(at, block, pieces, checksums)),
+            if checksums.length() < self.inner.packed_below {
+                small.push((at, (block, SmallBlockData::new(pieces, checksums))));
+            } else {
+                large.push(self.put_large(at, block, pieces, checksums));
             }
         }
         let mut groups = Vec::new();
@@ -131,14 +133,16 @@ impl BlockStore {
             blocks.iter().map(packed).collect()
         };
         let removal = |block| {
-            let (only, then) = (None, None);
+            let only = None;
+            let then = None;
             (block, PackChange::Remove { only, then })
         };
         let small = blocks.iter().zip(&packed).filter(|(_, packed)| **packed);
         let small: Vec<_> = small.map(|(block, _)| removal(*block)).collect();
-        let removed = match small.is_empty() {
-            true => Ok(()),
-            false => store.commit(small).await,
+        let removed = if small.is_empty() {
+            Ok(())
+        } else {
+            store.commit(small).await
         };
         let with_file = blocks.iter().zip(&packed).filter(|(_, packed)| !**packed);
         let with_file: Vec<_> = with_file.map(|(block, _)| *block).collect();
@@ -154,9 +158,12 @@ impl BlockStore {
             (0..count).map(|_| copy(&failed).map(|()| false)).collect()
         };
         let mut deleted = deleted.unwrap_or_else(all_failed).into_iter();
-        let result = |packed| match packed {
-            true => copy(&removed).map(|()| true),
-            false => deleted.next().unwrap_or(Ok(false)),
+        let result = |packed| {
+            if packed {
+                copy(&removed).map(|()| true)
+            } else {
+                deleted.next().unwrap_or(Ok(false))
+            }
         };
         packed.into_iter().map(result).collect()
     }

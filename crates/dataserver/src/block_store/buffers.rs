@@ -32,7 +32,8 @@ impl Buffer {
     /// Returns a buffer of `length` bytes, from the pool if the length is suitable.
     pub fn of(length: usize) -> Buffer {
         if !(Self::SIZE / 2..=Self::SIZE).contains(&length) {
-            let (memory, room) = (vec![0; length], 0..length);
+            let memory = vec![0; length];
+            let room = 0..length;
             return Buffer { memory, room };
         }
         let idle = IDLE.lock().unwrap_or_else(PoisonError::into_inner).pop();

@@ -54,9 +54,10 @@ impl Direct {
                 let (mut buffer, at) = self.begun.take().unwrap_or_else(|| (Buffer::of(Buffer::SIZE), 0));
                 let end = Buffer::SIZE.min(at + data.len());
                 data.copy_to_slice(&mut buffer[at..end]);
-                match end == Buffer::SIZE {
-                    true => self.full.push(buffer.freeze()),
-                    false => self.begun = Some((buffer, end)),
+                if end == Buffer::SIZE {
+                    self.full.push(buffer.freeze());
+                } else {
+                    self.begun = Some((buffer, end));
                 }
             }
             if self.full.len() == BUFFERS {

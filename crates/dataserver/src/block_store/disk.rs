@@ -238,9 +238,10 @@ impl Disk {
             None if since.elapsed() > 2 * MAX_PROBATION => state.probation = MIN_PROBATION,
             None => state.probation = (state.probation * 2).min(MAX_PROBATION),
         }
-        let serves = match readable {
-            true => "serves those that it has",
-            false => "reports none",
+        let serves = if readable {
+            "serves those that it has"
+        } else {
+            "reports none"
         };
         let line = format!("the disk has failed: {why}. This DataServer takes no blocks, and {serves}");
         state.failure = Some(DiskFailure { why, readable });

@@ -128,9 +128,10 @@ impl Inner {
             }
             let removed = self.disk.write(|| {
                 let good = remove(&self.layout.file(block, Kind::Good))?;
-                match good | remove(&self.layout.file(block, Kind::Corrupt))? {
-                    true => durable::sync_dir(&self.layout.folder(block)),
-                    false => Ok(()),
+                if good | remove(&self.layout.file(block, Kind::Corrupt))? {
+                    durable::sync_dir(&self.layout.folder(block))
+                } else {
+                    Ok(())
                 }
             });
             removed.inspect_err(|_| self.index().replaced.push(block))?;

@@ -160,7 +160,9 @@ impl Footer {
         if trailer[COVERED + 4..] != MAGIC {
             return Err(Damage::NoFooter(size).into());
         }
-        let (version, chunk, length) = (u32_at(0), u32_at(4), u64_at(16));
+        let version = u32_at(0);
+        let chunk = u32_at(4);
+        let length = u64_at(16);
         if version != VERSION {
             return Err(Damage::Version(version).into());
         }
@@ -177,7 +179,8 @@ impl Footer {
             .into());
         }
         let covered = read_part(file, length, chunks(length) * 4 + COVERED, size)?;
-        let (found, expected) = (crc32c::crc32c(&covered), u32_at(COVERED));
+        let found = crc32c::crc32c(&covered);
+        let expected = u32_at(COVERED);
         if found != expected {
             return Err(Damage::Footer { found, expected }.into());
         }
@@ -276,7 +279,8 @@ pub(super) fn verified(mut data: Bytes, range: &Range<u64>, checksums: &[u32]) -
         let piece = data.split_to(data.len().min(CHUNK));
         let chunk = (range.start / CHUNK as u64) as usize + pieces.len();
         let offset = (chunk * CHUNK) as u64;
-        let (found, expected) = (crc32c::crc32c(&piece), checksums[chunk]);
+        let found = crc32c::crc32c(&piece);
+        let expected = checksums[chunk];
         if found != expected {
             return Err(Damage::Data {
                 offset,
@@ -336,10 +340,10 @@ pub(super) type ReadPart = fn(&File, u64, usize, u64) -> Result<Vec<u8>, Fault>;
 /// Like [`read_part`], but it fails unless the bytes are in the page cache.
 pub(super) fn read_cached_part(file: &File, at: u64, length: usize, _size: u64) -> Result<Vec<u8>, Fault> {
     let mut bytes = vec![0; length];
-    match read_cached(file, &mut bytes, at) {
-        true => Ok(bytes),
-        false => Err(Fault::Io(io::ErrorKind::WouldBlock.into())),
+    if !read_cached(file, &mut bytes, at) {
+        return Err(Fault::Io(io::ErrorKind::WouldBlock.into()));
     }
+    Ok(bytes)
 }
 
 /// Fills `data` from the file offset `at`, using only the page cache. Returns `false` if that would need disk I/O.

@@ -251,7 +251,9 @@ mod tests {
 
     #[test]
     fn a_report_names_what_has_changed_and_pages_name_the_rest() {
-        let (mut index, none, all) = (Index::default(), BTreeSet::new(), MAX_BLOCKS as u64 + 10);
+        let mut index = Index::default();
+        let none = BTreeSet::new();
+        let all = MAX_BLOCKS as u64 + 10;
         for block in 1..=all {
             index.set(BlockId(block), Some(State::File(None)));
         }

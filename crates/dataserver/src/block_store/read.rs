@@ -295,7 +295,8 @@ impl FileReader {
 
     /// Reads about `limit` bytes from the start of the range `rest`, and advances `rest` past them.
     fn next(&self, rest: &mut Range<u64>, limit: usize) -> Result<Vec<Bytes>, ReadError> {
-        let (chunk, chunks) = (CHUNK as u64, (limit / CHUNK).max(1) as u64);
+        let chunk = CHUNK as u64;
+        let chunks = (limit / CHUNK).max(1) as u64;
         let end = (rest.start / chunk + chunks).saturating_mul(chunk).min(rest.end);
         let pieces = self.footer.data(&self.file, &(rest.start..end), read_part);
         let pieces =

@@ -106,26 +106,28 @@ mod tests {
     use super::*;
 
     proptest! {
-        #[test]
-        fn it_is_like_a_btree_map(
-            runs in prop::collection::vec((0_u64..3000, 1_u64..600, any::<bool>()), 1..20),
-            probe in 0_u64..4000,
-        ) {
-            let (mut map, mut model) = (SortedMap::default(), BTreeMap::new());
-            for (n, (begin, count, insert)) in runs.into_iter().enumerate() {
-                for key in begin..begin + count {
-                    match insert {
-                        true => prop_assert_eq!(map.insert(key, n), model.insert(key, n)),
-                        false => prop_assert_eq!(map.remove(key), model.remove(&key)),
+            #[test]
+            fn it_is_like_a_btree_map(
+                runs in prop::collection::vec((0_u64..3000, 1_u64..600, any::<bool>()), 1..20),
+                probe in 0_u64..4000,
+            ) {
+                let mut map = SortedMap::default();
+                let mut model = BTreeMap::new();
+                for (n, (begin, count, insert)) in runs.into_iter().enumerate() {
+                    for key in begin..begin + count {
+                        if insert {
+    prop_assert_eq!(map.insert(key, n), model.insert(key, n));
+    } else {
+    prop_assert_eq!(map.remove(key), model.remove(&key));
+    }
                     }
                 }
+                prop_assert_eq!(map.len(), model.len());
+                prop_assert_eq!(map.get(probe), model.get(&probe).copied());
+                prop_assert!(map.iter().eq(model.iter().map(|(key, n)| (*key, *n))));
+                prop_assert!(map.after(probe).eq(model.range(probe + 1..).map(|(key, n)| (*key, *n))));
             }
-            prop_assert_eq!(map.len(), model.len());
-            prop_assert_eq!(map.get(probe), model.get(&probe).copied());
-            prop_assert!(map.iter().eq(model.iter().map(|(key, n)| (*key, *n))));
-            prop_assert!(map.after(probe).eq(model.range(probe + 1..).map(|(key, n)| (*key, *n))));
         }
-    }
 
     #[test]
     fn arrays_of_ascending_keys_are_full() {

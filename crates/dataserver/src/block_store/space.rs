@@ -34,9 +34,10 @@ pub fn space(dir: &Path, reserve: Option<u64>) -> io::Result<Space> {
         bytes,
         inodes,
     } = FreeSpace::of(dir)?;
-    let free = match inodes < RESERVED_INODES {
-        true => 0,
-        false => bytes.saturating_sub(self::reserve(total, reserve)),
+    let free = if inodes < RESERVED_INODES {
+        0
+    } else {
+        bytes.saturating_sub(self::reserve(total, reserve))
     };
     Ok(Space { total, free })
 }

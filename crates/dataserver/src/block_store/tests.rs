@@ -256,7 +256,8 @@ fn an_unfinished_write_leaves_no_file() {
 #[test]
 fn a_block_is_replaced_in_one_step() {
     let (_dir, store) = temporary(open);
-    let (old, new) = (bytes(300_000, 1), bytes(200_000, 2));
+    let old = bytes(300_000, 1);
+    let new = bytes(200_000, 2);
     put(&store, 5, &old);
     let mut early = store.read(BlockId(5)).unwrap();
     let first = early.next(CHUNK).unwrap().concat();
@@ -357,7 +358,8 @@ fn a_rescan_finds_external_changes() {
 
 #[test]
 fn a_rescan_does_not_count_a_block_that_is_being_published() {
-    let (dir, elsewhere) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let dir = TempDir::new().unwrap();
+    let elsewhere = TempDir::new().unwrap();
     let store = open(&dir);
     put(&store, 1, b"creates the folder");
     put(&open(&elsewhere), 2, b"new");

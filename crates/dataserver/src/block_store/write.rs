@@ -195,7 +195,8 @@ impl BlockWriter {
     pub async fn finish(mut self, checksums: Checksums) -> io::Result<()> {
         assert_eq!(checksums.length(), self.length, "the checksums cover the block");
         let begun = Instant::now();
-        let (store, block) = (self.store.clone(), self.block);
+        let store = self.store.clone();
+        let block = self.block;
         if self.fits_into_pack() {
             let content = SmallBlockData::new(std::mem::take(&mut self.small), checksums);
             store.put(vec![(block, content)]).await?;
@@ -270,16 +271,16 @@ pub(super) fn check_room(store: &Inner, for_shards: bool, needed: u64) -> io::Re
         store.reserve
     };
     let free = (store.measure)(&store.dir, Some(reserve))?.free;
-    match free < needed {
-        true => Err(io::Error::new(
+    if free < needed {
+        return Err(io::Error::new(
             io::ErrorKind::StorageFull,
             format!(
                 "the disk is nearly full: {needed} bytes are needed, {free} are free without the reserve{}",
                 minfs_daemon::free_space::lack_of_inodes(&store.dir, super::space::RESERVED_INODES)
             ),
-        )),
-        false => Ok(()),
+        ));
     }
+    Ok(())
 }
 
 /// Writes all pieces with as few system calls as possible.

@@ -159,7 +159,8 @@ impl HeartbeatSender {
         };
         self.assembler.connect(&client);
         self.states.connect(&client, &self.id);
-        let (given, problem) = (self.metaservers.clone(), self.problem.subscribe());
+        let given = self.metaservers.clone();
+        let problem = self.problem.subscribe();
         let condition = self.condition();
         tokio::select! {
             never = async { client.start_reporting(condition).await.await } => match never {},
@@ -182,8 +183,11 @@ impl HeartbeatSender {
     /// accepted by the cluster, the report includes the directory's path, so that an operator can find the disk.
     /// `minfs server` reports its paths itself.
     fn condition(&self) -> impl Fn() -> Condition + use<> {
-        let (id, at_rest, store) = (self.id.clone(), self.at_rest.clone(), self.store.clone());
-        let (blank, is_standalone) = (self.blank.clone(), self.is_standalone);
+        let id = self.id.clone();
+        let at_rest = self.at_rest.clone();
+        let store = self.store.clone();
+        let blank = self.blank.clone();
+        let is_standalone = self.is_standalone;
         let checker = self.checker.clone();
         move || {
             let is_sought = !is_standalone && (blank.is_blank() || store.failure().is_some());
@@ -203,7 +207,8 @@ impl HeartbeatSender {
     /// Sends heartbeats in a loop. Returns only if the data directory turns out to be a clone of another DataServer's
     /// directory.
     async fn send_regularly(&mut self, client: &Client, mut outage: Outage) -> io::Error {
-        let (mut changes, mut reporting) = (self.store.changes(), Reporting::default());
+        let mut changes = self.store.changes();
+        let mut reporting = Reporting::default();
         loop {
             let began = Instant::now();
             // Mark the block changes so far as seen. Later changes may be missing from this report, so they trigger

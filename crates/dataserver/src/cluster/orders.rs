@@ -229,7 +229,8 @@ impl Orders {
 
     /// Registers the metric `minfs_orders_total`.
     pub fn register(&self, registry: &mut Registry) {
-        let (copied, deleted) = (&self.shared.copied, &self.shared.deleted);
+        let copied = &self.shared.copied;
+        let deleted = &self.shared.deleted;
         let counts = [
             ("copy", "done", &copied.done),
             ("copy", "failed", &copied.failed),
@@ -265,7 +266,8 @@ impl Orders {
     /// Queues the copy and delete orders from a heartbeat response. `deliveries` lists additional shards to compute and
     /// send to other DataServers.
     pub fn enqueue(&self, commands: Vec<Command>, deliveries: &[Command]) {
-        let (mut dropped, mut of_blocks) = (0, HashMap::<_, Vec<_>>::new());
+        let mut dropped = 0;
+        let mut of_blocks = HashMap::<_, Vec<_>>::new();
         for Command {
             block_id,
             targets,
@@ -337,7 +339,8 @@ impl Shared {
 
     /// Queues a copy or delete order, and wakes a worker. Returns `false` if the queue is full.
     fn add(&self, block: BlockId, order: Order) -> bool {
-        let (kind, is_added) = (order.kind(), self.queue().add(block, order));
+        let kind = order.kind();
+        let is_added = self.queue().add(block, order);
         self.wake(kind).notify_one();
         is_added
     }
@@ -406,7 +409,8 @@ impl Shared {
     /// Executes a batch that contains either only copy orders or only delete orders. Returns one result for each
     /// element of `orders`, in the same sequence.
     async fn execute(&self, orders: &[(BlockId, Order)]) -> Vec<Result<Postponed, Status>> {
-        let (mut results, mut deletes) = (Vec::new(), Vec::new());
+        let mut results = Vec::new();
+        let mut deletes = Vec::new();
         for (block, order) in orders {
             match order {
                 Order::CopyFrom(source, ticket) => {
@@ -594,7 +598,8 @@ impl Shared {
     async fn copy(&self, wanted: Wanted<'_>) -> Result<(), Status> {
         let permit = self.copies.acquire().await;
         let _permit = permit.map_err(|closed| Status::internal(closed.to_string()))?;
-        let (number, own_address) = (wanted.number, self.peers.own_address());
+        let number = wanted.number;
+        let own_address = self.peers.own_address();
         if self.has(number).await {
             return Ok(());
         }

@@ -64,7 +64,8 @@ async fn rewrite(client: Client, path: String) {
         jobs: 1,
         ..TransferOptions::default()
     };
-    let (files, runtime) = (Files::new(client, options), Handle::current());
+    let files = Files::new(client, options);
+    let runtime = Handle::current();
     // The future of a transfer must stay on one thread.
     let rewritten = spawn_blocking(move || match runtime.block_on(files.rewrite(&path)) {
         Ok(true) => log::info!("defragmented {path}"),

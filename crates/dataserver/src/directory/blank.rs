@@ -31,9 +31,10 @@ pub(crate) struct Blank(watch::Sender<State>);
 
 impl Blank {
     pub fn new(is_blank: bool) -> Blank {
-        Blank(watch::Sender::new(match is_blank {
-            true => State::Unanswered,
-            false => State::Accepted,
+        Blank(watch::Sender::new(if is_blank {
+            State::Unanswered
+        } else {
+            State::Accepted
         }))
     }
 
@@ -61,12 +62,12 @@ impl Blank {
         }
         let mut state = self.0.subscribe();
         drop(timeout(FIRST_ANSWER, state.wait_for(|state| *state != State::Unanswered)).await);
-        match self.is_blank() {
-            true => Err(io::Error::new(
+        if self.is_blank() {
+            return Err(io::Error::new(
                 io::ErrorKind::ReadOnlyFilesystem,
                 "the data directory is empty, and the cluster has not accepted it: is its disk mounted?",
-            )),
-            false => Ok(()),
+            ));
         }
+        Ok(())
     }
 }

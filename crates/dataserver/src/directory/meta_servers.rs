@@ -32,9 +32,10 @@ pub(crate) fn recall(dir: &Path, given: &[String]) -> Vec<String> {
         .lines()
         .filter(|addr| HostPort::parse(addr).is_ok())
         .collect();
-    match given.iter().all(|addr| stored.contains(&addr.as_str())) {
-        true => united(given, stored.into_iter().map(str::to_owned)),
-        false => given.to_vec(),
+    if given.iter().all(|addr| stored.contains(&addr.as_str())) {
+        united(given, stored.into_iter().map(str::to_owned))
+    } else {
+        given.to_vec()
     }
 }
 
@@ -77,7 +78,8 @@ pub(crate) async fn remember(
 async fn store_members(client: &Client, given: &[String], store: &BlockStore) -> Result<(), String> {
     let members = client.leader().await.map_err(|e| e.to_string())?;
     let members = members.leader.iter().chain(&members.followers).map(host_port);
-    let (path, text) = (store.dir().join(FILE), united(given, members).join("\n") + "\n");
+    let path = store.dir().join(FILE);
+    let text = united(given, members).join("\n") + "\n";
     let disk = store.disk().clone();
     let stored = tokio::task::spawn_blocking(move || match std::fs::read_to_string(&path) {
         Ok(same) if same == text => Ok(()),

@@ -34,7 +34,8 @@ pub(crate) async fn offer_blocks(client: &Client, store: &BlockStore, id: &str, 
     let client = client.with_timeout(TIMEOUT);
     let files = Files::new(client.clone(), TransferOptions::default());
     let mut blocks = successors(store.next_after(BlockId(0)), |block| store.next_after(*block));
-    let (mut sent, mut failure) = (0_u64, None);
+    let mut sent = 0_u64;
+    let mut failure = None;
     loop {
         let block_ids = Vec::from_iter(blocks.by_ref().take(MAX_LOCATED).map(|block| block.0));
         if block_ids.is_empty() {
@@ -73,7 +74,8 @@ pub(crate) async fn offer_blocks(client: &Client, store: &BlockStore, id: &str, 
 }
 
 async fn send(files: &Files, store: &BlockStore, wanted: Block) -> Result<(), Status> {
-    let (number, store) = (BlockId(wanted.id), store.clone());
+    let number = BlockId(wanted.id);
+    let store = store.clone();
     let read = blocking(move || {
         wanted
             .crc32c

@@ -48,7 +48,8 @@ impl Served {
         let mut served = self.subscribe();
         while served.changed().await.is_ok() {
             let text = format!("{}\n", *served.borrow_and_update());
-            let (path, disk) = (store.dir().join(FILE), store.disk().clone());
+            let path = store.dir().join(FILE);
+            let disk = store.disk().clone();
             let stored = tokio::task::spawn_blocking(move || {
                 // Do not write into the mount point of an unmounted disk, which would then look like a used data
                 // directory.

@@ -118,11 +118,13 @@ impl DirectReads {
         caller: &Caller,
         request: Request,
     ) -> Option<(DirectReadResponse, [Option<Share>; 2])> {
-        let (service, party) = (&self.service, || Party::of(Some(caller)));
+        let service = &self.service;
+        let party = || Party::of(Some(caller));
         let block = service
             .guard
             .check(Some(caller), &request.ticket, Operation::Read, request.id);
-        let (block, read) = (block.ok()?, service.reads.take(party(), 1).ok()?);
+        let block = block.ok()?;
+        let read = service.reads.take(party(), 1).ok()?;
         let length = |range: &Range<u64>| range.end.saturating_sub(range.start);
         match request.range {
             Some(range) if length(&range) <= MAX_EXACT => {
@@ -284,7 +286,8 @@ fn send_some(socket: &TcpStream, Chunks { file, range }: &mut Chunks) -> io::Res
 
 /// Sends chunks over TLS. Encryption rules out `sendfile`, so the data is read into a buffer.
 async fn encrypt(socket: &mut Stream, Chunks { mut file, range }: Chunks, limit: Duration) -> io::Result<()> {
-    let (mut at, mut data) = (range.start, vec![0; OFFSET + CHUNK]);
+    let mut at = range.start;
+    let mut data = vec![0; OFFSET + CHUNK];
     while at < range.end {
         let left = usize::try_from(range.end - at).unwrap_or(usize::MAX);
         data.truncate(OFFSET.saturating_add(left));

@@ -63,7 +63,8 @@ pub(crate) async fn serve(
                 "the head of a write is too long",
             ));
         }
-        let (began, mut head) = (Instant::now(), vec![0; length]);
+        let began = Instant::now();
+        let mut head = vec![0; length];
         timeout(limit, reader.read_exact(&mut head)).await??;
         let metadata = WriteBlockMetadata::decode(Bytes::from(head))?;
         connection.mark_used();

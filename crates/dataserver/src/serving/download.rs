@@ -76,9 +76,10 @@ pub(crate) fn block_messages(
 /// occupied while the client is slow.
 pub(crate) fn batches(reader: BlockReader) -> Batches {
     let batches = futures::stream::try_unfold(reader, |mut reader| async move {
-        let (pieces, reader) = match reader.is_in_memory() {
-            true => (reader.next(BATCH), reader),
-            false => blocking(move || (reader.next(BATCH), reader)).await?,
+        let (pieces, reader) = if reader.is_in_memory() {
+            (reader.next(BATCH), reader)
+        } else {
+            blocking(move || (reader.next(BATCH), reader)).await?
         };
         let pieces = pieces.map_err(|e| read_status(&e))?;
         Ok((!pieces.is_empty()).then_some((pieces, reader)))

@@ -133,10 +133,10 @@ impl Service {
         replicas.iter().try_for_each(|addr| check_address_length(addr))?;
         let others = self.peers.others(replicas);
         let others = others.map_err(|what| Status::invalid_argument(format!("replica_locations: {what}")))?;
-        match others.len() > MAX_REPLICAS {
-            true => Err(too_many_replicas(block, others.len())),
-            false => Ok(others),
+        if others.len() > MAX_REPLICAS {
+            return Err(too_many_replicas(block, others.len()));
         }
+        Ok(others)
     }
 
     /// Returns whether reading `block` may require assembling it from extents or shards. Clients can request an
@@ -190,7 +190,8 @@ impl Service {
         place: Share,
         charge: &Charge,
     ) -> Result<(WriteBlockResponse, u32), Status> {
-        let (guard, ticket) = (&self.guard, &metadata.ticket);
+        let guard = &self.guard;
+        let ticket = &metadata.ticket;
         let mut once = match BlockId(metadata.block_id) {
             shard if B::TAKES_SHARDS && shard.shard().is_some() && metadata.replica_locations.is_empty() => {
                 guard.check_write_of(caller, ticket, shard, &self.store).await?
@@ -482,7 +483,8 @@ impl DeclarationCheck {
     }
 
     fn finish(&self) -> Result<(), Status> {
-        let (length, received) = (self.checksums.length(), self.checksums.crc32c());
+        let length = self.checksums.length();
+        let received = self.checksums.crc32c();
         match (self.declared_length, self.declared_crc) {
             (Some(declared), _) if length != declared => Err(self.wrong_length(declared, "")),
             // Reject an undeclared empty block. It comes from a client that failed before sending any data, because a
@@ -562,9 +564,10 @@ pub(crate) fn write_response(block: BlockId, outcomes: Vec<Outcome>) -> Result<W
         });
     }
     let message = format!("no DataServer stored block {block}: {}", reasons.join("; "));
-    Err(match full {
-        true => disk_full(message),
-        false => Status::internal(message),
+    Err(if full {
+        disk_full(message)
+    } else {
+        Status::internal(message)
     })
 }
 

@@ -152,7 +152,8 @@ impl Blocks for SmallBlocks {
             };
             let tickets = tickets.into_iter().chain(std::iter::repeat(Bytes::new()));
             let ranges = ranges.into_iter().map(Some).chain(std::iter::repeat(None));
-            let (mut results, mut patched) = (Vec::with_capacity(ids.len()), Vec::new());
+            let mut results = Vec::with_capacity(ids.len());
+            let mut patched = Vec::new();
             for ((id, ticket), range) in ids.into_iter().zip(tickets).zip(ranges) {
                 results.push(match guard.check(caller.as_ref(), &ticket, Operation::Read, id) {
                     Ok(id) if service.may_assemble(id) => {
@@ -310,7 +311,8 @@ impl SmallBlocks {
         blocks: Vec<(NewBlock, Checksums)>,
         is_skipped: bool,
     ) -> Vec<Result<(), Failure>> {
-        let (count, limit) = (blocks.len(), self.0.stall_timeout * FINISH_TIMEOUT_FACTOR);
+        let count = blocks.len();
+        let limit = self.0.stall_timeout * FINISH_TIMEOUT_FACTOR;
         if is_skipped {
             return vec![Err(Failure::Hangs); count];
         }
@@ -384,12 +386,12 @@ impl SmallBlocks {
 }
 
 fn check_count(blocks: usize) -> Result<(), Status> {
-    match (1..=MAX_BLOCKS).contains(&blocks) {
-        true => Ok(()),
-        false => Err(Status::invalid_argument(format!(
+    if !(1..=MAX_BLOCKS).contains(&blocks) {
+        return Err(Status::invalid_argument(format!(
             "a call must have 1 to {MAX_BLOCKS} blocks, has {blocks}"
-        ))),
+        )));
     }
+    Ok(())
 }
 
 /// Returns the message that sends `block` to one DataServer. Its replica list is empty, so that server does not forward
@@ -427,10 +429,10 @@ struct Room {
 impl Room {
     /// Fails if this call has already read too many bytes of blocks that did not fit into the response.
     fn check(&self, id: BlockId) -> Result<(), Status> {
-        match self.wasted < MAX_BYTES {
-            true => Ok(()),
-            false => Err(no_room(id)),
+        if self.wasted >= MAX_BYTES {
+            return Err(no_room(id));
         }
+        Ok(())
     }
 
     /// Reserves space in the response for a block of `length` bytes.

@@ -28,8 +28,10 @@ async fn write_directly(
 #[tokio::test]
 async fn blocks_of_every_size_reach_all_replicas_and_a_failed_one_is_named() {
     let meta = MetaServer::start();
-    let ([a, b, c], (dead, _socket)) = (three(&meta).await, nobody());
-    let (writes, all) = (DirectWrites::new(Tls::off()), [a.addr(), b.addr(), c.addr()]);
+    let [a, b, c] = three(&meta).await;
+    let (dead, _socket) = nobody();
+    let writes = DirectWrites::new(Tls::off());
+    let all = [a.addr(), b.addr(), c.addr()];
     for (id, size) in [(1, 1), (2, 256 << 10), (3, (256 << 10) + 1), (4, (4 << 20) + 7)] {
         let data = some_bytes(size, id as u8);
         let written = write_directly(&writes, &a, &declared(id, &all, &data), &data).await;
@@ -45,11 +47,9 @@ async fn blocks_of_every_size_reach_all_replicas_and_a_failed_one_is_named() {
 #[tokio::test]
 async fn wrong_and_incomplete_data_are_stored_nowhere() {
     let meta = MetaServer::start();
-    let (nodes, writes, data) = (
-        three(&meta).await,
-        DirectWrites::new(Tls::off()),
-        some_bytes(1 << 20, 1),
-    );
+    let nodes = three(&meta).await;
+    let writes = DirectWrites::new(Tls::off());
+    let data = some_bytes(1 << 20, 1);
     let right = declared(1, &nodes.each_ref().map(Node::addr), &data);
     for (length, crc32c, code) in [
         (right.length, Some(0), Code::DataLoss),
@@ -89,9 +89,11 @@ async fn wrong_and_incomplete_data_are_stored_nowhere() {
 #[tokio::test]
 async fn a_shard_is_written_once_and_is_not_forwarded() {
     let meta = MetaServer::start();
-    let ([a, b, _], writes) = (three(&meta).await, DirectWrites::new(Tls::off()));
+    let [a, b, _] = three(&meta).await;
+    let writes = DirectWrites::new(Tls::off());
     let shard = "4+2".parse::<Scheme>().unwrap().shard(BlockId(1), 5).0;
-    let (data, other) = (some_bytes(300_000, 1), some_bytes(300_000, 2));
+    let data = some_bytes(300_000, 1);
+    let other = some_bytes(300_000, 2);
     let forwarded = write_directly(&writes, &a, &declared(shard, &[b.addr()], &data), &data).await;
     assert_eq!(forwarded.unwrap_err().code(), Code::InvalidArgument);
     let through_grpc = write(&a.peer, declared(shard, &[], &data), &data).await;

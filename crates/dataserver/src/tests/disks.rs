@@ -11,11 +11,13 @@ use crate::transfers::liveness::Liveness;
 async fn a_disk_that_cannot_write_serves_reads_and_gives_up_deleted_blocks() {
     let meta = MetaServer::start();
     let node = Node::start(&meta).await;
-    let (id, data) = (node.server.id(), some_bytes(WITH_FILE, 1));
+    let id = node.server.id();
+    let data = some_bytes(WITH_FILE, 1);
     for block in [1, 2] {
         write(&node.peer, metadata(block, &[]), &data).await.unwrap();
     }
-    let (temporary, away) = (node.path().join("tmp"), node.path().join("away"));
+    let temporary = node.path().join("tmp");
+    let away = node.path().join("away");
     std::fs::rename(&temporary, &away).unwrap();
     write(&node.peer, metadata(3, &[]), &data).await.unwrap_err();
     let refused = write(&node.peer, metadata(4, &[]), b"small").await.unwrap_err();
@@ -40,7 +42,8 @@ async fn a_disk_that_cannot_write_serves_reads_and_gives_up_deleted_blocks() {
 async fn an_idle_server_notices_that_its_disk_is_gone_and_forgets_no_block() {
     let meta = MetaServer::start();
     let parent = TempDir::new().unwrap();
-    let (dir, away) = (parent.path().join("data"), parent.path().join("away"));
+    let dir = parent.path().join("data");
+    let away = parent.path().join("away");
     let server = DataServer::start(Settings {
         heartbeat_interval: Duration::from_secs(1),
         ..settings(&dir, &meta)

@@ -8,7 +8,8 @@ use super::*;
 async fn the_leaders_orders_are_carried_out() {
     let meta = MetaServer::start();
     let quick = |settings: &mut Settings| settings.heartbeat_interval = Duration::from_millis(100);
-    let (a, b) = (Node::with(&meta, quick).await, Node::with(&meta, quick).await);
+    let a = Node::with(&meta, quick).await;
+    let b = Node::with(&meta, quick).await;
     let data = some_bytes(300_000, 0);
     for block in 1..=20 {
         let written = write(&a.peer, metadata(block, &[]), &data).await;
@@ -55,7 +56,8 @@ async fn changes_are_reported_soon_and_together() {
 
 #[tokio::test]
 async fn the_heartbeats_follow_a_new_leader() {
-    let (first, second) = (MetaServer::start(), MetaServer::start());
+    let first = MetaServer::start();
+    let second = MetaServer::start();
     second.state().refers_to = Some(Some(first.addr.clone()));
     // The DataServer knows only the follower.
     let a = Node::with(&second, |settings| {

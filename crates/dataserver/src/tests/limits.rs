@@ -58,7 +58,8 @@ async fn messages_and_their_fields_have_a_largest_size() {
 #[tokio::test]
 async fn data_arrive_whole_in_pieces_of_any_size() {
     let meta = MetaServer::start();
-    let (a, b) = (Node::start(&meta).await, Node::start(&meta).await);
+    let a = Node::start(&meta).await;
+    let b = Node::start(&meta).await;
     let sizes = [1, 0, 65_535, 65_536, 3, 65_536, 1 << 20, 65_536, 9];
     let data = some_bytes(sizes.iter().sum(), 0);
     let mut rest = Bytes::from(data.clone());

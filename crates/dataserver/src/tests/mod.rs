@@ -164,7 +164,8 @@ async fn the_answer_names_a_replica_that_is_down() {
 async fn a_stalled_replica_is_dropped() {
     let meta = MetaServer::start();
     let short = |settings: &mut Settings| settings.stall_timeout = Duration::from_secs(1);
-    let (a, b) = (Node::with(&meta, short).await, Node::start(&meta).await);
+    let a = Node::with(&meta, short).await;
+    let b = Node::start(&meta).await;
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let silent_addr = silent.local_addr().unwrap().to_string();
     for (id, size) in [(1, 4 << 20), (2, 10)] {
@@ -421,7 +422,8 @@ async fn too_many_writes_at_once_are_refused() {
 async fn a_silent_client_is_disconnected() {
     let meta = MetaServer::start();
     let short = |settings: &mut Settings| settings.stall_timeout = Duration::from_millis(200);
-    let (a, b) = (Node::with(&meta, short).await, Node::start(&meta).await);
+    let a = Node::with(&meta, short).await;
+    let b = Node::start(&meta).await;
     let writing = write_and_wait(&a.peer, metadata(1, &[b.addr()]), vec![0; WITH_FILE]);
     let status = writing.await.unwrap().unwrap_err();
     assert_eq!(status.code(), Code::Cancelled, "{status}");

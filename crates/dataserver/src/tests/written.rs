@@ -43,7 +43,8 @@ async fn a_written_block_takes_only_its_own_bytes() {
 #[tokio::test]
 async fn a_damaged_replica_is_repaired_but_not_by_an_old_client() {
     let meta = MetaServer::start();
-    let (node, data) = (Node::start(&meta).await, some_bytes(SIZE, 0));
+    let node = Node::start(&meta).await;
+    let data = some_bytes(SIZE, 0);
     for block in [1, 2] {
         assert_eq!(send(&node, block, &data).await, Ok(true));
         meta.state().written.push(block);
@@ -70,12 +71,14 @@ async fn a_damaged_replica_is_repaired_but_not_by_an_old_client() {
 async fn a_slow_write_does_not_replace_what_was_finalized_meanwhile() {
     let meta = MetaServer::start();
     let node = Node::start(&meta).await;
-    let (slow, fast) = (some_bytes(SIZE, 0), some_bytes(SIZE, 1));
+    let slow = some_bytes(SIZE, 0);
+    let fast = some_bytes(SIZE, 1);
     // For block 2, the slow write is a retry.
     assert_eq!(send(&node, 2, &slow).await, Ok(true));
     for block in [1, 2] {
         eventually("no write is under way", async || unfinished(node.path()) == 0).await;
-        let ((sender, messages), mut peer) = (mpsc::unbounded(), node.peer.clone());
+        let (sender, messages) = mpsc::unbounded();
+        let mut peer = node.peer.clone();
         sender.unbounded_send(first(metadata(block, &[]))).unwrap();
         for data in slow.chunks(64 << 10) {
             sender.unbounded_send(chunk(data.to_vec())).unwrap();

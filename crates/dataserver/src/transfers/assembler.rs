@@ -153,17 +153,18 @@ impl Assembler {
                 .locations
                 .retain(|addr| block.shards.is_none() && !self.own_address.is_own(addr));
             let read = self.files()?.read_block(&block, window).await;
-            return read.map_err(|error| match error.may_pass() {
-                true => Status::unavailable(error.to_string()),
-                false => Status::data_loss(error.to_string()),
+            return read.map_err(|error| {
+                if error.may_pass() {
+                    Status::unavailable(error.to_string())
+                } else {
+                    Status::data_loss(error.to_string())
+                }
             });
         }
         let extents: Vec<Extent> = block.extents.iter().filter_map(|it| cut(it, &window)).collect();
-        let (store, start, length) = (
-            self.store.clone(),
-            window.start,
-            (window.end - window.start) as usize,
-        );
+        let store = self.store.clone();
+        let start = window.start;
+        let length = (window.end - window.start) as usize;
         let (mut data, mut elsewhere) = blocking(move || read_own(&store, extents, start, length)).await?;
         if elsewhere.is_empty() {
             return Ok(data.freeze());
@@ -192,9 +193,10 @@ impl Assembled {
     /// between replicas and shards, or between schemes, is rate-limited.
     pub fn delay_of(&self, number: BlockId) -> Duration {
         let present = self.block.shards.as_ref().map(|shards| shards.scheme);
-        match present.and_then(Scheme::from_number) == number.shard().map(|shard| shard.scheme) {
-            true => Duration::ZERO,
-            false => self.assembler.pace.delay(self.block.size),
+        if present.and_then(Scheme::from_number) == number.shard().map(|shard| shard.scheme) {
+            Duration::ZERO
+        } else {
+            self.assembler.pace.delay(self.block.size)
         }
     }
 

@@ -107,7 +107,8 @@ fn status_of(error: &TransferError) -> Status {
 
 /// Reads `block`, which is a replica or a shard with the checksum of its block, and stores it.
 pub(crate) async fn copy(store: &BlockStore, files: &Files, block: Block) -> Result<(), Status> {
-    let (number, expected) = (BlockId(block.id), block.crc32c);
+    let number = BlockId(block.id);
+    let expected = block.crc32c;
     let disk = |error: io::Error| {
         let message = format!("block {number} cannot be stored: {error}");
         match disk_failure(&error) {

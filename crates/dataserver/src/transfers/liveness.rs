@@ -42,16 +42,18 @@ impl Liveness {
     }
 
     fn is_hanging(&self, addr: &str) -> bool {
-        match addr == &*self.own_address {
-            true => self.disk.is_hanging(),
-            false => self.peers.is_hanging(addr),
+        if addr == &*self.own_address {
+            self.disk.is_hanging()
+        } else {
+            self.peers.is_hanging(addr)
         }
     }
 
     async fn until_hanging(&self, addr: &str) {
-        match addr == &*self.own_address {
-            true => self.disk.until_hanging().await,
-            false => self.peers.until_hanging(addr).await,
+        if addr == &*self.own_address {
+            self.disk.until_hanging().await;
+        } else {
+            self.peers.until_hanging(addr).await;
         }
     }
 
@@ -124,9 +126,10 @@ impl Health for HealthChecks {
         if service != DISK {
             return self.process.check(request).await;
         }
-        let status = match self.disk.is_stalled() {
-            true => ServingStatus::NotServing.into(),
-            false => ServingStatus::Serving.into(),
+        let status = if self.disk.is_stalled() {
+            ServingStatus::NotServing.into()
+        } else {
+            ServingStatus::Serving.into()
         };
         Ok(Response::new(HealthCheckResponse { status }))
     }

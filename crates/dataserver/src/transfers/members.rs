@@ -75,7 +75,8 @@ impl Members {
         let Some(HostPort { host, port }) = HostPort::split(addr) else {
             return false;
         };
-        let (known, addr) = (shared.known.borrow(), format!("{host}:{port}"));
+        let known = shared.known.borrow();
+        let addr = format!("{host}:{port}");
         known.addresses.contains(&addr)
             || self.with_old_ports && known.old_ports.contains(&addr) && !known.missing_ports.contains(&addr)
     }
@@ -86,7 +87,8 @@ impl Members {
         let Some(shared) = self.shared.as_ref().filter(|_| !is_known()) else {
             return;
         };
-        let (mut known, now) = (shared.known.subscribe(), Some(Instant::now()));
+        let mut known = shared.known.subscribe();
+        let now = Some(Instant::now());
         shared.wanted.notify_one();
         // Ignore a timeout: the addresses then stay unknown, and the caller refuses to connect to them.
         drop(timeout(MAX_WAIT, known.wait_for(|known| known.asked >= now)).await);

@@ -216,7 +216,8 @@ impl Pipeline {
     }
 
     async fn send(&mut self, part: Part) {
-        let (mut took, mut full) = (0, Vec::new());
+        let mut took = 0;
+        let mut full = Vec::new();
         for (at, sink) in self.sinks.iter_mut().enumerate() {
             match sink.feed.as_ref().map(|feed| feed.try_send(part.clone())) {
                 Some(Ok(())) => took += 1,
@@ -353,10 +354,10 @@ async fn forward_directly(
         })
     });
     let answer = connection.send(&metadata, pieces, &Movement::default()).await;
-    match answer.map_err(replica_failure)?.success {
-        true => Ok(()),
-        false => Err(Failure::Replica("it did not store the block".to_owned())),
+    if !answer.map_err(replica_failure)?.success {
+        return Err(Failure::Replica("it did not store the block".to_owned()));
     }
+    Ok(())
 }
 
 /// Sends the block to another server through gRPC.

@@ -105,7 +105,9 @@ pub(crate) async fn run(
 ) {
     let limit = RateLimit::new(rate);
     loop {
-        let (began, mut saved, mut at) = (Instant::now(), Instant::now(), *position.borrow());
+        let began = Instant::now();
+        let mut saved = Instant::now();
+        let mut at = *position.borrow();
         // After finishing a pass that a restart interrupted, start the next full pass without a pause.
         let pause = if at.last == 0 { interval } else { Duration::ZERO };
         if at.last == 0 {
@@ -119,7 +121,8 @@ pub(crate) async fn run(
             while store.disk().failure().is_some_and(|failure| !failure.readable) {
                 tokio::time::sleep(UNREADABLE_PAUSE).await;
             }
-            let (step_began, of_step) = (Instant::now(), store.clone());
+            let step_began = Instant::now();
+            let of_step = store.clone();
             let most = STEP_BYTES.min(usize::try_from(rate / 10).unwrap_or(usize::MAX));
             let step = tokio::task::spawn_blocking(move || (scrub.step(&of_step, most), scrub));
             let Ok((bytes, after)) = step.await else {
@@ -230,7 +233,8 @@ mod tests {
         .await;
         let position = watch::Sender::new(ScrubPosition::open(&store));
         assert!(position.borrow().oldest_unchecked().abs_diff(now() - 100) < 60);
-        let (mut passes, began) = (position.subscribe(), Instant::now());
+        let mut passes = position.subscribe();
+        let began = Instant::now();
         tokio::select! {
             () = run(store.clone(), 2 * MIN_BLOCK_BYTES as u64, Duration::from_secs(3600), position, mpsc::channel(1).0) => unreachable!(),
             ended = passes.changed() => ended.unwrap(),

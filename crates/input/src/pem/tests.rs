@@ -87,7 +87,8 @@ fn what_is_not_understood_is_refused() {
             let said = refusal(&file, content);
             assert!(said.contains(why), "{said}: {file}");
         }
-        let (der, little) = (block(label, 1).der, utf16(&a, u16::to_le_bytes));
+        let der = block(label, 1).der;
+        let little = utf16(&a, u16::to_le_bytes);
         assert!(refusal(&der, content).contains("from DER"));
         for parts in [
             [a.as_bytes(), &der],

@@ -43,7 +43,8 @@ fn a_slow_reader_keeps_leases_away_for_ten_times_as_long() {
 
 #[test]
 fn giving_back_one_lease_wins_no_time_for_another_and_renewals_win_a_writer_some() {
-    let (records, mut watchdog) = (&mut Records::default(), Watchdog::default());
+    let records = &mut Records::default();
+    let mut watchdog = Watchdog::default();
     for (session, directory, mode) in [(1, 2, Mode::Read), (1, 3, Mode::Read), (2, 4, Mode::Write)] {
         assert!(gets(records, by(session, 0), &way(directory), mode));
         recall(records, by(0, 0), (directory, Need::Change)).unwrap();
@@ -168,8 +169,11 @@ fn the_next_turn_is_that_of_whoever_has_waited_and_a_slow_recall_ends_the_turns(
 fn a_recall_waits_for_a_busy_turn_and_then_for_its_lock() {
     let ms = Duration::from_millis;
     let ends_at = |busy_until: u64, locked_until: u64| {
-        let (mut holder, mut renewal) = (Holder::default(), Renewal::default());
-        renewal.is_granted = true;
+        let mut holder = Holder::default();
+        let mut renewal = Renewal {
+            is_granted: true,
+            ..Renewal::default()
+        };
         drop(holder.renewed(ms(0), &renewal));
         holder.inherit(4, ms(0));
         let mut lock = holder.turn(4, ms(0));

@@ -178,7 +178,8 @@ struct Leader {
 
 impl Leader {
     fn elected(world: &mut World, since: u64) -> Self {
-        let (watchdog, rate) = (Watchdog::default(), world.dice.random_range(0.94..1.06));
+        let watchdog = Watchdog::default();
+        let rate = world.dice.random_range(0.94..1.06);
         Leader {
             watchdog,
             rate,
@@ -224,7 +225,8 @@ fn run(seed: u64) -> Checked<World> {
     let mut servers = Servers::default();
     let mut clients =
         Vec::from_iter((0..CLIENTS).map(|n| Mount::new(&mut world, servers.open(), n < MOUNTS)));
-    let (mut leaders, mut elected) = (vec![Leader::elected(&mut world, 0)], 0);
+    let mut leaders = vec![Leader::elected(&mut world, 0)];
+    let mut elected = 0;
     while world.now < END {
         world.now += TICK;
         while let Some(next) = world
@@ -284,7 +286,10 @@ fn run(seed: u64) -> Checked<World> {
 #[test]
 fn no_read_is_stale_no_call_is_stuck_and_a_crash_leaves_a_prefix() {
     let seeds = std::env::var("MINFS_SEEDS").map_or(200, |seeds| seeds.parse().unwrap());
-    let (mut reads, mut cached, mut changes, mut queued) = (0, 0, 0, 0);
+    let mut reads = 0;
+    let mut cached = 0;
+    let mut changes = 0;
+    let mut queued = 0;
     for seed in 0..seeds {
         let world = run(seed).unwrap_or_else(|finding| panic!("seed {seed}: {finding}"));
         (reads, cached) = (reads + world.reads.len(), cached + world.cached_reads);

@@ -63,7 +63,8 @@ pub struct Mount {
 impl Mount {
     pub fn new(world: &mut World, session: u64, takes_leases: bool) -> Self {
         let mut one_of = |shares: [f64; 3]| shares[world.dice.random_range(0..3)];
-        let (roams, writes) = (one_of([0.005, 0.05, 0.5]), one_of([0.0, 0.05, 0.5]));
+        let roams = one_of([0.005, 0.05, 0.5]);
+        let writes = one_of([0.0, 0.05, 0.5]);
         Mount {
             session,
             takes_leases,
@@ -156,10 +157,8 @@ impl Mount {
             (1, 1.0, 0.5)
         };
         let [any, other] = [(); 2].map(|()| world.dice.random_range(1..=DIRECTORIES));
-        let (directory, now) = (
-            if world.dice.random_bool(roams) { any } else { home },
-            self.clock(world),
-        );
+        let directory = if world.dice.random_bool(roams) { any } else { home };
+        let now = self.clock(world);
         if world.dice.random_bool(0.05) {
             return Some(Call::Sync);
         }
@@ -184,10 +183,8 @@ impl Mount {
                 .extend(self.holder.turn(directory, now).map(|turn| (until, turn)));
         }
         if mode == Mode::Read {
-            let (left, before) = (
-                self.holder.valid_for(directory, now),
-                world.returned[&directory].len(),
-            );
+            let left = self.holder.valid_for(directory, now);
+            let before = world.returned[&directory].len();
             let Some((left, value)) = left.zip(self.cache.get(&directory)) else {
                 return Some(Call::Read {
                     directory,
@@ -200,10 +197,14 @@ impl Mount {
             self.kernel.insert(directory, (*value, now + left));
             return None;
         }
-        let needs = match world.dice.random_bool(roams / 2.0) {
-            true if other % 2 == 0 && directory > 1 => vec![(directory, Need::Move)],
-            true => vec![(directory, Need::Change), (other, Need::Change)],
-            false => vec![(directory, Need::Change)],
+        let needs = if world.dice.random_bool(roams / 2.0) {
+            if other % 2 == 0 && directory > 1 {
+                vec![(directory, Need::Move)]
+            } else {
+                vec![(directory, Need::Change), (other, Need::Change)]
+            }
+        } else {
+            vec![(directory, Need::Change)]
         };
         for directory in written(&needs) {
             self.cache.remove(&directory);

@@ -166,9 +166,10 @@ impl Servers {
         let mut verdicts = Vec::new();
         for (step, has_returned) in steps {
             // Simulate a rare refusal of a queued change, as if the user had lost a right or the disks were full.
-            let verdict = match has_returned && world.fault(0.005) {
-                true => Verdict::Refused,
-                false => self.apply(world, by, step)?,
+            let verdict = if has_returned && world.fault(0.005) {
+                Verdict::Refused
+            } else {
+                self.apply(world, by, step)?
             };
             if has_returned && verdict == Verdict::Leased {
                 return Err("lost: a lease is in the way of a change that has returned".to_owned());

@@ -52,7 +52,9 @@ impl Requests {
         req: &Request,
         place: &ChildName,
     ) -> impl FnOnce(ReplyEntry, A) + use<A> {
-        let (fs, pid, place) = (self.fs.clone(), req.pid(), place.clone());
+        let fs = self.fs.clone();
+        let pid = req.pid();
+        let place = place.clone();
         move |reply, found| {
             let found = found.into();
             let generation = found.map_or(GENERATION, |attr| fs.inodes().generation(attr.ino.0));
@@ -76,7 +78,8 @@ impl Requests {
         place: Option<ChildName>,
         flags: i32,
     ) -> impl FnOnce(ReplyCreate, (FileAttr, u64)) + use<> {
-        let (fs, pid) = (self.fs.clone(), req.pid());
+        let fs = self.fs.clone();
+        let pid = req.pid();
         move |reply, (attr, handle)| {
             fs.answer(pid, place, Some((attr.ino.0, &attr)), |of_name, of_attr| {
                 reply.created_with_ttls(
@@ -97,7 +100,8 @@ impl Requests {
         req: &Request,
         ino: INodeNo,
     ) -> impl FnOnce(ReplyStatx, FileAttr) + use<> {
-        let (fs, pid) = (self.fs.clone(), req.pid());
+        let fs = self.fs.clone();
+        let pid = req.pid();
         move |reply, attr| {
             let mut extended = StatxAttr::from(fs.shown(attr));
             extended.btime = Some(attr.crtime).filter(|time| *time != UNIX_EPOCH);
@@ -108,7 +112,8 @@ impl Requests {
     }
 
     pub(super) fn attributes(&self, req: &Request, ino: INodeNo) -> impl FnOnce(ReplyAttr, FileAttr) + use<> {
-        let (fs, pid) = (self.fs.clone(), req.pid());
+        let fs = self.fs.clone();
+        let pid = req.pid();
         move |reply, attr| {
             fs.answer(pid, None, Some((ino.0, &attr)), |_, ttl| {
                 reply.attr(&ttl, &fs.shown(attr))

@@ -50,7 +50,8 @@ impl Fs {
         offset: u64,
         mut reply: ReplyDirectoryPlus,
     ) {
-        let (mut room, mut entries) = (reply.remaining_capacity(), Vec::new());
+        let mut room = reply.remaining_capacity();
+        let mut entries = Vec::new();
         for (entry, next) in window.entries_from(offset) {
             // Check for space first: the next step increments the lookup count, so the entry must then reach the
             // kernel.

@@ -306,7 +306,8 @@ impl Filesystem for Requests {
         reply: ReplyCreate,
     ) {
         let place = self.place(parent, name);
-        let (node, umask) = (new_node(FileType::RegularFile, mode, owner), umask.bits().into());
+        let node = new_node(FileType::RegularFile, mode, owner);
+        let umask = umask.bits().into();
         let created = self.created(req, Some(place.clone()), flags);
         let work = |call: Call| async move { call.fs.create(call.pid, place, node, umask, flags).await };
         self.serve(("create", req), reply, work, created);
@@ -324,7 +325,8 @@ impl Filesystem for Requests {
         _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
-        let (node, umask) = (new_node(FileType::RegularFile, mode, owner), umask.bits().into());
+        let node = new_node(FileType::RegularFile, mode, owner);
+        let umask = umask.bits().into();
         let work = |call: Call| async move {
             call.fs
                 .create_unnamed(call.pid, parent.0, node, umask, flags)
@@ -437,7 +439,8 @@ impl Filesystem for Requests {
 
     fn flush(&self, req: &Request, _: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
         // Run the close as a separate task, so that the locks are released even if the calling process is interrupted.
-        let (fs, (tell, closed)) = (self.fs.clone(), oneshot::channel());
+        let fs = self.fs.clone();
+        let (tell, closed) = oneshot::channel();
         let pid = req.pid();
         self.start(async move {
             let _ = tell.send(async { fs.close(&*fs.open_files.get(fh.0)?, pid, owner.0).await }.await);
@@ -491,7 +494,8 @@ impl Filesystem for Requests {
         offset: u64,
         reply: ReplyDirectoryPlus,
     ) {
-        let (fs, pid) = (self.fs.clone(), req.pid());
+        let fs = self.fs.clone();
+        let pid = req.pid();
         let work = |call: Call| async move { call.fs.list(ino.0, fh.0, offset).await };
         self.serve(("readdir", req), reply, work, move |reply, window| {
             fs.answer_with_attributes(pid, ino.0, &window, offset, reply)
@@ -535,7 +539,8 @@ impl Filesystem for Requests {
     }
 
     fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let (attribute, flags) = ((escape(name), None), XattrFlags::XATTR_REPLACE);
+        let attribute = (escape(name), None);
+        let flags = XattrFlags::XATTR_REPLACE;
         let by = setter(req);
         let work = |call: Call| async move { call.fs.setxattr(by, ino.0, attribute, flags).await };
         self.serve(("removexattr", req), reply, work, done);
@@ -628,7 +633,8 @@ impl Filesystem for Requests {
         mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        let (range, by) = (offset..offset + length, setter(req));
+        let range = offset..offset + length;
+        let by = setter(req);
         let work = |Call { fs, pid, .. }| async move {
             let open = fs.open_files.get(fh.0)?;
             by.drop_setuid(&fs, &open.file).await?;
@@ -670,7 +676,8 @@ impl Filesystem for Requests {
     ) {
         let by = setter(req);
         let work = |Call { fs, pid, .. }| async move {
-            let (from, to) = (fs.open_files.get(from.0)?, fs.open_files.get(to.0)?);
+            let from = fs.open_files.get(from.0)?;
+            let to = fs.open_files.get(to.0)?;
             by.drop_setuid(&fs, &to.file).await?;
             let resizing = to.file.resizing();
             let range = start..start.saturating_add(length);

@@ -109,9 +109,10 @@ impl State {
 
     /// Returns how many more directories may be prefetched now.
     fn room(&self) -> usize {
-        match self.cache.is_crowded() {
-            true => 0,
-            false => MOST - self.ahead.fetches.len(),
+        if self.cache.is_crowded() {
+            0
+        } else {
+            MOST - self.ahead.fetches.len()
         }
     }
 
@@ -202,7 +203,8 @@ impl Fs {
     ) {
         let mut fetches = Vec::new();
         for next in wanted {
-            let (fs, address) = (self.clone(), Address::of_directory(directory.tree, next));
+            let fs = self.clone();
+            let address = Address::of_directory(directory.tree, next);
             let fetch = async move {
                 // Request the lease only once. A speculative prefetch must not repeatedly disturb a client that is
                 // working in that directory.

@@ -292,7 +292,8 @@ impl Cache {
 
     /// Returns up to `most` known directories below `top`, in depth-first order.
     pub fn subdirectories(&self, top: u64, most: usize) -> Vec<u64> {
-        let (mut found, mut next) = (Vec::new(), vec![top]);
+        let mut found = Vec::new();
+        let mut next = vec![top];
         while found.len() <= most
             && let Some(directory) = next.pop()
         {

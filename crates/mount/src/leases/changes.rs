@@ -126,7 +126,8 @@ impl State {
     }
 
     fn writing(&mut self, session: &Session, file: &Handle) -> Option<Writing> {
-        let (directory, inode) = (plain_handle(&self.cache, file)?, file.inode);
+        let directory = plain_handle(&self.cache, file)?;
+        let inode = file.inode;
         self.may_queue(session, &[directory], &[inode])
             .then_some(self.cache.peek(directory)?.writing)
     }
@@ -147,10 +148,15 @@ impl State {
         (change, expected, time): (&Operation, Expected, Time),
         effect: &mut Effect,
     ) -> Option<u64> {
-        let (directories, mut inodes) = (effect.needs(&self.cache)?, effect.inodes());
+        let directories = effect.needs(&self.cache)?;
+        let mut inodes = effect.inodes();
         let has_inode = self.behind.is_reserved() || !matches!(effect, Effect::Create(..));
-        (has_inode && effect.meets(&self.cache, expected) && self.may_queue(session, &directories, &inodes))
-            .then_some(())?;
+        if !has_inode
+            || !effect.meets(&self.cache, expected)
+            || !self.may_queue(session, &directories, &inodes)
+        {
+            return None;
+        }
         let mut created = 0;
         match (&mut *effect, &directories[..]) {
             (Effect::Create(name, node), _) => {
@@ -203,7 +209,8 @@ impl Changing {
     /// lease guarantees that no other client changed the file after that version.
     pub(crate) fn written(mut self, written: &Result<Written>, patch: &Patch) -> Option<u64> {
         self.is_known = true;
-        let (mut state, inode) = (self.leases.state(), self.inodes[0]);
+        let mut state = self.leases.state();
+        let inode = self.inodes[0];
         let (Ok(written), Some(_)) = (written, state.node(inode)) else {
             state.cache.take_node(inode);
             return None;
@@ -225,7 +232,9 @@ impl Changing {
 /// Returns the size of a file of `size` bytes after `patch`, or `None` if the patch might create a hole.
 fn end_without_gap(size: u64, patch: &Patch) -> Option<u64> {
     let size = patch.write.truncate.map_or(size, |cut| size.min(cut));
-    patch.write.ranges.is_empty().then_some(())?;
+    if !patch.write.ranges.is_empty() {
+        return None;
+    }
     patch.content.iter().try_fold(size, |end, (at, data)| {
         if patch.appends {
             Some(end + data.len() as u64)
@@ -309,7 +318,8 @@ impl Leases {
                 .peek(parent)
                 .is_some_and(|it| it.read.is_some_and(|at| at.elapsed() < 5 * RECENT))
         {
-            let (mut below, this) = (state.cache.subdirectories(parent, AHEAD), self.clone());
+            let mut below = state.cache.subdirectories(parent, AHEAD);
+            let this = self.clone();
             below.retain(|it| *it != removed);
             below.push(parent);
             tokio::spawn(async move { join_all(below.iter().map(|it| this.take(*it, Mode::Write))).await });
@@ -380,7 +390,8 @@ impl Leases {
         patch: impl FnOnce() -> Option<(Files, Patch)>,
     ) -> Option<Node> {
         let state = &mut *self.state();
-        let (directory, inode) = (plain_handle(&state.cache, file)?, file.inode);
+        let directory = plain_handle(&state.cache, file)?;
+        let inode = file.inode;
         let Node { size, extended, .. } = state.node(inode)?;
         let is_certain = match bytes {
             // Exclude S3 objects, because only the servers know which of their attributes survive a truncation.
@@ -392,8 +403,11 @@ impl Leases {
             }
             _ => *size == 0 && state.behind.is_reserved(),
         };
-        (is_certain && state.may_queue(session, &[directory], &[inode])).then_some(())?;
-        let (writing, version) = (state.cache.peek(directory)?.writing, state.cache.tick());
+        if !is_certain || !state.may_queue(session, &[directory], &[inode]) {
+            return None;
+        }
+        let writing = state.cache.peek(directory)?.writing;
+        let version = state.cache.tick();
         state.behind.rooms.take(writing.quota, Room { bytes, files: 0 })?;
         let node = state.cache.node_mut(inode)?;
         let (files, mut patch) = patch()?;
@@ -468,7 +482,8 @@ impl Fs {
         time: Time,
         mut effect: Effect,
     ) -> Result<u64> {
-        let (session, leases) = (self.sessions.of(pid).await?, &self.leases);
+        let session = self.sessions.of(pid).await?;
+        let leases = &self.leases;
         if let Some(created) = leases
             .queue(&session, (&change, expected, time), &mut effect)
             .await
@@ -482,7 +497,8 @@ impl Fs {
         }
         let outcome = self.sessions.change(pid, (change, expected), time).await;
         changing.is_known = !matches!(outcome, Err(Errno::EIO));
-        let (outcome, mut created) = (outcome?, 0);
+        let outcome = outcome?;
+        let mut created = 0;
         let state = &mut *leases.state();
         match (&mut effect, outcome) {
             (Effect::Create(_, node), Outcome::Created(new)) => {

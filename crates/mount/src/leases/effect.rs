@@ -54,7 +54,9 @@ fn plain_file(cache: &Cache, inode: u64) -> Option<u64> {
 /// by an old name.
 pub(super) fn plain_handle(cache: &Cache, file: &Handle) -> Option<u64> {
     let target = file.target.as_ref()?;
-    (cache.name(target.directory, &target.path)??.number == file.inode).then_some(())?;
+    if cache.name(target.directory, &target.path)??.number != file.inode {
+        return None;
+    }
     plain_file(cache, file.inode)
 }
 
@@ -124,10 +126,9 @@ impl Effect {
     /// Returns the directories whose write leases are needed to queue this change. Returns `None` if the servers might
     /// reject the change even with those leases.
     pub(super) fn needs(&self, cache: &Cache) -> Option<Vec<u64>> {
-        self.names()
-            .iter()
-            .all(|name| name.is_plain(cache))
-            .then_some(())?;
+        if !self.names().iter().all(|name| name.is_plain(cache)) {
+            return None;
+        }
         let is_file = |inode| plain_file(cache, inode).is_some();
         match self {
             Effect::Create(name, node) => {

@@ -115,7 +115,8 @@ impl State {
         else {
             return Duration::ZERO;
         };
-        let (told, now) = (self.kernel.told.entry(directory).or_default(), Instant::now());
+        let told = self.kernel.told.entry(directory).or_default();
+        let now = Instant::now();
         told.threads.insert(thread, now);
         note(told, now);
         left.saturating_sub(SLACK).min(TTL)
@@ -170,7 +171,8 @@ impl Leases {
     /// must be invalidated with the destination directory.
     pub(crate) fn moved(&self, from: &Name, to: &Name) {
         let mut state = self.state();
-        let (name, kernel) = ((to.place.clone(), Instant::now()), &state.kernel);
+        let name = (to.place.clone(), Instant::now());
+        let kernel = &state.kernel;
         let is_kept = kernel.told.contains_key(&from.directory)
             || kernel
                 .sweeps
@@ -212,7 +214,8 @@ impl Answering<'_> {
             ref mut state,
             thread,
         } = *self;
-        let (mut of_name, mut of_attributes) = (Duration::ZERO, Duration::ZERO);
+        let mut of_name = Duration::ZERO;
+        let mut of_attributes = Duration::ZERO;
         if let Some(place) = place.filter(|_| fs.notices.can_expire()) {
             let directory = fs.inode_of(place.parent);
             let known = state
@@ -240,7 +243,8 @@ impl Answering<'_> {
 
 impl Fs {
     pub(crate) fn answering(&self, thread: u32) -> Answering<'_> {
-        let (fs, state) = (self, self.leases.state());
+        let fs = self;
+        let state = self.leases.state();
         Answering { fs, state, thread }
     }
 

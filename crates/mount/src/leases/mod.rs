@@ -182,7 +182,8 @@ impl Leases {
 
     /// Processes the renewals of a new session, including the lease recalls that they carry. Never returns.
     pub(crate) async fn follow(self: &Arc<Self>, session: &Session, description: &str) {
-        let (mut renewals, mut description) = (session.renewals(), Some(description.to_owned()));
+        let mut renewals = session.renewals();
+        let mut description = Some(description.to_owned());
         self.state().session = Some(session.clone());
         loop {
             let last = renewals.borrow_and_update().clone();
@@ -230,7 +231,8 @@ impl Leases {
 
     /// Periodic maintenance: downgrades idle write leases, and gives leases back when the cache is too large.
     pub(crate) fn tend(self: &Arc<Self>) {
-        let (state, now) = (&mut *self.state(), Instant::now());
+        let state = &mut *self.state();
+        let now = Instant::now();
         let mut duties = state.holder.give_up(state.cache.surplus());
         duties.downgrade = state.holder.downgrade_idle(Session::clock()).downgrade;
         self.carry_out(state, duties);
@@ -295,7 +297,8 @@ impl Leases {
         directory: u64,
         way @ (mode, _): Way,
     ) -> Option<impl Future<Output = Option<Reason>> + use<>> {
-        let (mut state, this) = (self.state(), self.clone());
+        let mut state = self.state();
+        let this = self.clone();
         let session = state
             .session
             .clone()

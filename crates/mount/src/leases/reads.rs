@@ -96,7 +96,8 @@ impl Leases {
         above: Option<&ChildName>,
         most: usize,
     ) -> Vec<(Address, Node)> {
-        let (state, own) = (self.state(), Arc::<str>::from(&*file.target.path));
+        let state = self.state();
+        let own = Arc::<str>::from(&*file.target.path);
         let next = above
             .and_then(|it| Some(state.cache.peek(it.parent)?.behind(&it.name)))
             .into_iter()
@@ -140,7 +141,9 @@ impl Leases {
     /// starts.
     fn miss(&self, directory: u64, name: &str) -> Option<String> {
         let mut state = self.state();
-        state.cache.name(directory, name).is_none().then_some(())?;
+        if state.cache.name(directory, name).is_some() {
+            return None;
+        }
         let known = state.cache.directory(directory)?;
         known.misses = (known.misses + 1) % MISSES_PER_PAGE;
         (known.misses == 3).then(|| known.listed.clone())
@@ -164,7 +167,9 @@ impl Leases {
 
     fn page(&self, directory: u64, after: &str) -> Option<(Vec<ReaddirEntry>, String)> {
         let mut state = self.state();
-        state.is_valid(directory).then_some(())?;
+        if !state.is_valid(directory) {
+            return None;
+        }
         let known = state.cache.directory(directory)?;
         let page = Vec::from_iter(known.behind(after).take(PAGE));
         let last = page.last().map(|(name, _)| name.to_string()).unwrap_or_default();
@@ -189,7 +194,8 @@ impl Fs {
         if let Some(node) = self.leases.node(address) {
             return Ok(node);
         }
-        let (directory, name) = (address.target.directory, &address.target.path);
+        let directory = address.target.directory;
+        let name = &address.target.path;
         if address.is_present() {
             self.leases.take(directory, Mode::Read).await;
             let needs_name = {
@@ -334,7 +340,8 @@ impl Fs {
             let mut pages = client
                 .pages(directory.target.clone(), "")?
                 .after(after, limit as u32);
-            let (mut entries, mut last) = (Vec::new(), after.to_owned());
+            let mut entries = Vec::new();
+            let mut last = after.to_owned();
             loop {
                 let page = pages.next().await?;
                 let nodes = page.as_deref().unwrap_or_default();

@@ -43,7 +43,8 @@ impl Rooms {
 
     pub fn answered(&mut self, (as_of, added): RoomRequest, Booked { quota, bytes, files }: Booked) {
         if self.left.get(&quota).is_none_or(|left| left.as_of < as_of) {
-            let (booked, since) = (Room { bytes, files }, self.added.each(added, u64::wrapping_sub));
+            let booked = Room { bytes, files };
+            let since = self.added.each(added, u64::wrapping_sub);
             let left = RemainingRoom {
                 room: booked.each(since, u64::saturating_sub),
                 booked,
@@ -91,7 +92,8 @@ mod tests {
 
     #[test]
     fn an_answer_counts_from_its_place_in_the_queue() {
-        let (mut rooms, file) = (Rooms::default(), Room { bytes: 0, files: 1 });
+        let mut rooms = Rooms::default();
+        let file = Room { bytes: 0, files: 1 };
         let booked = |files| Booked {
             quota: 7,
             bytes: 0,
@@ -100,7 +102,8 @@ mod tests {
         let fitting = |rooms: &mut Rooms| (0..100).map_while(|_| rooms.take(Some(7), file)).count();
         assert_eq!(fitting(&mut rooms), 0);
         rooms.answered(rooms.ask(1), booked(3));
-        let (early, late) = (rooms.ask(2), rooms.ask(3));
+        let early = rooms.ask(2);
+        let late = rooms.ask(3);
         assert_eq!(fitting(&mut rooms), 3);
         rooms.answered(late, booked(5));
         rooms.answered(early, booked(50));

@@ -142,7 +142,8 @@ impl Fs {
         is_first: bool,
         is_exclusive: bool,
     ) -> Option<Arc<()>> {
-        let (leases, directory) = (&self.leases, file.target.directory);
+        let leases = &self.leases;
+        let directory = file.target.directory;
         leases.obey_if_due();
         let is_contended = leases.state().locking.count(directory, is_exclusive)?;
         if leases.most == Some(Mode::Write) && !leases.writes_in(directory) {

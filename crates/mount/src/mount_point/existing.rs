@@ -152,7 +152,8 @@ impl Existing {
             MountOption::NoAtime => MountFlags::NOATIME,
             _ => MountFlags::empty(),
         });
-        let (flags, began) = (flags.collect(), Instant::now());
+        let flags = flags.collect();
+        let began = Instant::now();
         let changed = loop {
             match mount_remount(&self.directory, flags, "") {
                 // Retry briefly: a deleted file keeps the mount busy until the FUSE server has processed its last
@@ -190,7 +191,8 @@ impl Existing {
     /// interrupted by any signal, so it could keep this process from exiting.
     fn store(&self) -> Receiver<Stored> {
         let (tell, told) = channel();
-        let (command, directory) = (child(SYNC), self.directory.clone());
+        let command = child(SYNC);
+        let directory = self.directory.clone();
         std::thread::spawn(move || {
             let ended = command.and_then(|mut it| {
                 it.arg(directory)

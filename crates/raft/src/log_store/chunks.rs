@@ -69,7 +69,8 @@ pub fn delete(dir: &Path, chunk: u64) -> io::Result<()> {
 /// # Errors
 /// [`io::ErrorKind::InvalidData`]: the log is damaged or has another format. Or an error of the system.
 pub fn load(dir: &Path) -> io::Result<Index> {
-    let (mut chunks, mut empty) = (list(dir)?, Vec::new());
+    let mut chunks = list(dir)?;
+    let mut empty = Vec::new();
     if let Some(newest) = chunks.last() {
         drop_cache(&path(dir, *newest))?;
     }
@@ -144,7 +145,8 @@ pub(super) fn replay(
     bytes: Bytes,
     is_newest: bool,
 ) -> io::Result<Range<usize>> {
-    let (mut at, mut last_write) = (0, 0);
+    let mut at = 0;
+    let mut last_write = 0;
     index.begin_chunk();
     let error = loop {
         let (record, length) = match Record::decode(&bytes.slice(at..)) {

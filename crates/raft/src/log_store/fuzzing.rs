@@ -90,7 +90,8 @@ pub fn log_tail(data: &[u8]) {
         last_write,
         ..
     } = draft;
-    let (at, zeros) = (usize::from(u16::from_le_bytes([*a, *b])), [0; SECTOR + 7]);
+    let at = usize::from(u16::from_le_bytes([*a, *b]));
+    let zeros = [0; SECTOR + 7];
     assert_eq!(end_of([&bytes[..], &zeros].concat()), Some(bytes.len()));
 
     // Each bit of `lost` is a sector that did not reach the disk.
@@ -107,7 +108,8 @@ pub fn log_tail(data: &[u8]) {
     }
 
     // Whatever the damage, replay must never return a record that was not written.
-    let (mut damaged, place) = (bytes.clone(), at % bytes.len());
+    let mut damaged = bytes.clone();
+    let place = at % bytes.len();
     damaged[place] ^= flipped.max(&1);
     assert!(end_of(damaged).is_none_or(|end| end <= place && ends.contains(&end)));
     assert!(end_of([&bytes, rest].concat()).is_none_or(|end| end >= bytes.len()));

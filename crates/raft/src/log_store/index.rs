@@ -130,13 +130,13 @@ impl Index {
             ),
             Record::Purge(_) => return Ok(()),
         };
-        match is_valid {
-            true => Ok(()),
-            false => Err(io::Error::new(
+        if !is_valid {
+            return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 format!("{otherwise}: {:?}", self.state),
-            )),
+            ));
         }
+        Ok(())
     }
 
     fn count_after(&self, id: Option<LogId>) -> usize {

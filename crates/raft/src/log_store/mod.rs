@@ -253,7 +253,8 @@ impl LogStore {
         // The name must stay `LOCK`, because earlier releases reject any other extra file in this directory.
         let file = File::create(dir.join("LOCK")).map_err(with_path)?;
         let _lock = DirectoryLock::take(file).map_err(|e| with_path(io::Error::other(e)))?;
-        let (dir, flushes) = (Arc::from(dir), Durations::default());
+        let dir = Arc::from(dir);
+        let flushes = Durations::default();
         let log = Mutex::new(Log::open(&dir, limits, flushes.clone()).map_err(with_path)?);
         Ok(LogStore {
             inner: Arc::new(Inner {
@@ -323,7 +324,8 @@ impl LogStore {
     /// Reads the entries `start..end`, up to `limit` bytes, but at least one entry.
     fn read(&self, start: u64, end: u64, limit: u64) -> io::Result<Vec<Entry>> {
         let log = self.lock()?;
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         let mut reader = chunks::Reader::default();
         for (place, length) in log.index.find(start..end) {
             bytes += length as u64;

@@ -112,18 +112,20 @@ impl Record {
             _ => return Err(Unreadable::Wrong("type")),
         };
         let covered = &bytes[..bytes.len() - rest.len()];
-        match rest.try_get_u64()? == checksum(covered) {
-            true => Ok((record, bytes.len() - rest.len())),
-            false => Err(Unreadable::Wrong("checksum")),
+        if rest.try_get_u64()? != checksum(covered) {
+            return Err(Unreadable::Wrong("checksum"));
         }
+        Ok((record, bytes.len() - rest.len()))
     }
 
     /// Parses the header of an entry with commands at the offset `place`, without verifying the checksum. Returns the
     /// entry's id, the byte range of its content, and the offset at which the record ends.
     pub fn batch_header(bytes: &Bytes, place: usize) -> Option<(LogId, Range<usize>, usize)> {
         let rest = &mut bytes.slice(place.min(bytes.len())..);
-        let (record, id) = (u32::get(rest).ok()?, LogId::get(rest).ok()?);
-        let (kind, length) = (rest.try_get_u8().ok()?, u32::get(rest).ok()? as usize);
+        let record = u32::get(rest).ok()?;
+        let id = LogId::get(rest).ok()?;
+        let kind = rest.try_get_u8().ok()?;
+        let length = u32::get(rest).ok()? as usize;
         let start = bytes.len() - rest.len();
         let end = start + length;
         (record == ENTRY && kind == BATCH).then_some((id, start..end, end + size_of::<u64>()))
@@ -237,7 +239,9 @@ impl Field for Entry {
     }
 
     fn get(bytes: &mut Bytes) -> Result<Self, Unreadable> {
-        let (log_id, kind, length) = (Field::get(bytes)?, bytes.try_get_u8()?, u32::get(bytes)? as usize);
+        let log_id = Field::get(bytes)?;
+        let kind = bytes.try_get_u8()?;
+        let length = u32::get(bytes)? as usize;
         if length > bytes.len() {
             return Err(Unreadable::Short);
         }

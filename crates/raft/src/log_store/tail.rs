@@ -70,9 +70,10 @@ pub fn classify(bytes: &Bytes, at: usize, log: &Checkpoint) -> Tail {
     let written = (zeros + MIN_MISSING_ZEROS - 1)
         .min(zeros.next_multiple_of(SECTOR))
         .min(bytes.len());
-    match is_unfinished(bytes, at, written, log) {
-        true => Tail::Unfinished,
-        false => Tail::Damaged,
+    if is_unfinished(bytes, at, written, log) {
+        Tail::Unfinished
+    } else {
+        Tail::Damaged
     }
 }
 
@@ -113,7 +114,8 @@ fn is_unfinished(bytes: &Bytes, at: usize, written: usize, log: &Checkpoint) -> 
 /// Searches `range`, which begins with an unreadable record, for complete records of this log. Returns them with their
 /// offsets.
 fn later_records(bytes: &Bytes, range: Range<usize>, log: &Checkpoint) -> Vec<(usize, Record)> {
-    let (mut found, mut place) = (Vec::new(), range.start);
+    let mut found = Vec::new();
+    let mut place = range.start;
     let mut record_begins = true;
     while place < range.end {
         let mut series = Vec::new();

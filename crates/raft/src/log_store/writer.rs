@@ -232,7 +232,8 @@ impl Worker {
         self.flushes.observe(took);
         self.slow.observe(&self.dir, took);
         if took >= SLOW_FLUSH {
-            let (dir, seconds) = (self.dir.display(), took.as_secs_f64());
+            let dir = self.dir.display();
+            let seconds = took.as_secs_f64();
             log::info!("a write to the Raft log in {dir} took {seconds:.3} s");
         }
     }

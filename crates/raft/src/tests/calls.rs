@@ -41,7 +41,8 @@ fn vote_request(term: u64) -> pb::VoteRequest {
 async fn calls_for_another_cluster_or_incarnation_are_refused() {
     let ours = ClusterId::random();
     let node = TestNode::start("meta-1", Some(ours)).await;
-    let (cluster, target) = (ours.to_string(), node.id().to_string());
+    let cluster = ours.to_string();
+    let target = node.id().to_string();
     let mut client = node.client().await;
 
     let other = ClusterId::random().to_string();
@@ -174,7 +175,8 @@ struct Caller {
 
 impl Caller {
     async fn of(node: &TestNode, cluster: ClusterId) -> Caller {
-        let (cluster, target) = (cluster.to_string(), node.id().to_string());
+        let cluster = cluster.to_string();
+        let target = node.id().to_string();
         Caller {
             client: node.client().await,
             cluster,

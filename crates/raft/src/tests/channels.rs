@@ -49,7 +49,8 @@ fn call(channels: &Channels) -> JoinHandle<Result<(), Status>> {
 
 #[actix_rt::test]
 async fn a_connection_closes_when_its_peer_gets_another_address() {
-    let (old, new) = (PeerAddress::new().await, PeerAddress::new().await);
+    let old = PeerAddress::new().await;
+    let new = PeerAddress::new().await;
     let channels = Channels::default();
     channels.update_members([&old.node()]);
     let under_way = call(&channels);
@@ -74,7 +75,8 @@ async fn closed(mut connection: TcpStream) {
 
 #[actix_rt::test]
 async fn the_address_of_the_membership_is_tried_before_the_configured_one() {
-    let (configured, recorded) = (PeerAddress::new().await, PeerAddress::new().await);
+    let configured = PeerAddress::new().await;
+    let recorded = PeerAddress::new().await;
     let channels = Channels::with_configured([(PEER.to_owned(), configured.address.clone())]);
     channels.update_members([&recorded.node()]);
     let first = call(&channels);
@@ -90,7 +92,8 @@ async fn the_address_of_the_membership_is_tried_before_the_configured_one() {
 
 #[actix_rt::test]
 async fn a_peer_that_has_moved_is_found_where_it_says() {
-    let (old, new) = (PeerAddress::new().await, PeerAddress::new().await);
+    let old = PeerAddress::new().await;
+    let new = PeerAddress::new().await;
     let channels = Channels::default();
     channels.update_members([&old.node()]);
     let under_way = call(&channels);
@@ -107,7 +110,8 @@ async fn a_peer_that_has_moved_is_found_where_it_says() {
 
 #[actix_rt::test]
 async fn a_peer_whose_address_has_another_node_is_looked_for_elsewhere() {
-    let (configured, recorded) = (PeerAddress::new().await, PeerAddress::new().await);
+    let configured = PeerAddress::new().await;
+    let recorded = PeerAddress::new().await;
     let channels = Channels::with_configured([(PEER.to_owned(), configured.address.clone())]);
     channels.update_members([&recorded.node()]);
     let first = call(&channels);

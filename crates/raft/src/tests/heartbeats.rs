@@ -70,7 +70,8 @@ async fn heartbeats_use_one_stream_until_it_closes_or_one_is_not_answered() {
     let node = serve("follower", follower.clone()).await;
     let mut network = Network::new(identity, Channels::default());
     let mut peer = network.new_heartbeat_client(2, &node).await;
-    let (long, short) = (Duration::from_secs(20), Duration::from_millis(50));
+    let long = Duration::from_secs(20);
+    let short = Duration::from_millis(50);
 
     for _ in 0..3 {
         assert!(heartbeat(&mut peer, ANSWER, long).await);

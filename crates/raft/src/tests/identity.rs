@@ -11,7 +11,8 @@ use crate::log_store::{LogLimits, LogStore};
 
 #[test]
 fn a_directory_keeps_its_incarnation() {
-    let (one, two) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let one = TempDir::new().unwrap();
+    let two = TempDir::new().unwrap();
     let first = Identity::open(one.path(), "meta-1").unwrap();
     let incarnation = first.incarnation();
     assert!((1..1 << 63).contains(&incarnation));
@@ -52,7 +53,8 @@ fn a_directory_with_data_of_the_first_server_is_refused() {
 #[test]
 fn a_directory_belongs_to_one_cluster_for_ever() {
     let dir = TempDir::new().unwrap();
-    let (ours, theirs) = (ClusterId::random(), ClusterId::random());
+    let ours = ClusterId::random();
+    let theirs = ClusterId::random();
     {
         let identity = Identity::open(dir.path(), "meta-1").unwrap();
         assert_eq!(identity.claim(ours).unwrap(), ClaimOutcome::Claimed);

@@ -359,14 +359,18 @@ async fn an_entry_that_is_damaged_after_the_start_is_not_returned() {
 #[actix_rt::test]
 async fn random_changes_and_restarts_agree_with_a_list() {
     for seed in 0..30 {
-        let (dir, mut random) = (TempDir::new().unwrap(), StdRng::seed_from_u64(seed));
+        let dir = TempDir::new().unwrap();
+        let mut random = StdRng::seed_from_u64(seed);
         let limits = LogLimits {
             chunk_bytes: 20_000,
             chunk_records: random.random_range(2..40),
             cache_bytes: seed % 3 * 2000,
         };
         let mut log = LogStore::open(dir.path(), limits.clone()).unwrap();
-        let (mut list, mut purged, mut term, mut flushes) = (Vec::<Entry>::new(), None, 1, Vec::new());
+        let mut list = Vec::<Entry>::new();
+        let mut purged = None;
+        let mut term = 1;
+        let mut flushes = Vec::new();
         log.save_vote(&vote(term, 1, true)).await.unwrap();
         for step in 0..200 {
             let next = list.last().map(|entry| entry.log_id).or(purged).next_index();
@@ -427,7 +431,8 @@ fn the_records_of_an_earlier_release_are_written_with_the_same_bytes() {
     let files = chunks(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden/data/raft/log"));
     assert_eq!(files.len(), 2);
     for file in files {
-        let (stored, mut written) = (Bytes::from(fs::read(file).unwrap()), Vec::new());
+        let stored = Bytes::from(fs::read(file).unwrap());
+        let mut written = Vec::new();
         while written.len() < stored.len() {
             let (record, _) = Record::decode(&stored.slice(written.len()..)).unwrap();
             record.encode(&mut written);

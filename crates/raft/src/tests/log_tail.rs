@@ -164,7 +164,8 @@ async fn an_unfinished_write_with_missing_sectors_is_removed() {
         let mut missing = false;
         for sector in before / 512..length.div_ceil(512) {
             if random.random_bool(0.4) {
-                let (from, to) = (before.max(sector * 512), length.min((sector + 1) * 512));
+                let from = before.max(sector * 512);
+                let to = length.min((sector + 1) * 512);
                 bytes[from..to].fill(0);
                 missing = true;
             }
@@ -375,7 +376,8 @@ async fn log_file(term: u64, entries: u64) -> Vec<u8> {
 
 #[actix_rt::test]
 async fn log_records_in_a_file_do_not_make_an_unfinished_write_look_like_damage() {
-    let (own, later) = (log_file(1, 4).await, log_file(9, 12).await);
+    let own = log_file(1, 4).await;
+    let later = log_file(9, 12).await;
     // If the content comes from a later log, only the entry's header shows that those records do not belong to this
     // log.
     for (content, needs_header) in [

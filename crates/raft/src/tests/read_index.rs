@@ -77,7 +77,8 @@ impl FakeFollower for Follower {
 #[actix_rt::test]
 async fn responses_to_requests_from_before_a_read_do_not_confirm_it() {
     let leader = TestNode::start("leader", Some(ClusterId::random())).await;
-    let (first, second) = (Follower::default(), Follower::default());
+    let first = Follower::default();
+    let second = Follower::default();
     let members = BTreeMap::from([
         (leader.id(), leader.node.clone()),
         (1, serve("first", first.clone()).await),

@@ -31,7 +31,8 @@ async fn a_follower_with_a_full_disk_refuses_writes_until_there_is_space() {
     let first = leader.write("before").await;
     let follower = cluster.nodes.iter().find(|n| n.id() != leader.id()).unwrap();
     follower.applied(first).await;
-    let (term, had) = (leader.now().current_term, follower.now().last_log_index);
+    let term = leader.now().current_term;
+    let had = follower.now().last_log_index;
 
     follower.has_space(false);
     let mut last = 0;
@@ -70,7 +71,8 @@ async fn full_followers_take_an_entry_that_nobody_else_can_commit() {
 async fn a_cluster_with_full_disks_elects_a_leader_and_serves_reads() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
-    let (old, index) = (leader.id(), leader.write("before").await);
+    let old = leader.id();
+    let index = leader.write("before").await;
     for node in &cluster.nodes {
         node.applied(index).await;
         node.has_space(false);

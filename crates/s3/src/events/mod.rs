@@ -88,7 +88,8 @@ impl Running {
 
 pub(crate) fn run(session: Session, webhooks: Arc<Webhooks>, region: String) -> Running {
     let (stop, mut stopped) = watch::channel(false);
-    let (of_check, checked) = (session.clone(), webhooks.clone());
+    let of_check = session.clone();
+    let checked = webhooks.clone();
     let mut check_ends = stopped.clone();
     tokio::spawn(async move {
         tokio::select! {

@@ -359,7 +359,9 @@ impl Outbox {
     /// stored beside that cursor.
     pub(crate) fn checkpoint(&self) -> (u64, Vec<u8>) {
         let queue = self.queue();
-        let (mut cursor, mut parked, mut bytes) = (u64::MAX, Vec::new(), 0);
+        let mut cursor = u64::MAX;
+        let mut parked = Vec::new();
+        let mut bytes = 0;
         let mut events = Vec::from_iter(&queue.events);
         events.sort_unstable_by_key(|(subject, event)| (event.stamp, *subject));
         for (subject, event) in events {
@@ -385,7 +387,8 @@ impl Outbox {
 
     /// Sends events forever. The future can be cancelled at any moment, but the caller must then call [`Self::clear`].
     pub(crate) async fn deliver(&self, receiver: &impl Receiver) -> Infallible {
-        let (mut pace, mut requests) = (Pace::new(Instant::now()), FuturesUnordered::new());
+        let mut pace = Pace::new(Instant::now());
+        let mut requests = FuturesUnordered::new();
         // The time at which each running request becomes overdue. An overdue request does not count against the
         // concurrency limit, so a hanging request does not block other events.
         let mut timely = BTreeSet::<(Instant, u64)>::new();
@@ -399,7 +402,8 @@ impl Outbox {
                 && pace.resumes <= now
                 && let Some((subject, number, message)) = self.queue().begin(now)
             {
-                let (place, limit) = ((now + pace.patience, number), 2 * pace.patience);
+                let place = (now + pace.patience, number);
+                let limit = 2 * pace.patience;
                 timely.insert(place);
                 requests.push(async move { (subject, place, now, receiver.post(message, limit).await) });
             }
@@ -417,7 +421,8 @@ impl Outbox {
             .min();
             tokio::select! {
                 Some((subject, place, began, outcome)) = requests.next() => {
-                    let (now, trouble) = (Instant::now(), outcome.as_ref().map_err(|(trouble, _)| *trouble).copied());
+                    let now = Instant::now();
+                    let trouble = outcome.as_ref().map_err(|(trouble, _)| *trouble).copied();
                     timely.remove(&place);
                     pace.note(trouble, now - began, now);
                     if let (true, Err((_, why))) = (self.queue().end(&subject, place.1, trouble, now), outcome) {

@@ -302,7 +302,8 @@ impl<'a> Sender<'a> {
 
     /// Sends the changes of all keys with a prefix. Returns whether the history knows any such key.
     async fn send_prefix(&mut self, bucket: &str, prefix: &str, in_root: bool) -> Result<bool> {
-        let (mut listing, mut is_known) = (self.listing(bucket, prefix, in_root, 1000), false);
+        let mut listing = self.listing(bucket, prefix, in_root, 1000);
+        let mut is_known = false;
         let after = self.after_in(bucket);
         while let Some(mut changes) = listing.next(&self.client).await? {
             is_known |= !changes.is_empty();
@@ -377,7 +378,8 @@ impl<'a> Sender<'a> {
         let meanings = stream::iter(of_keys)
             .map(|changed| own.meaning_of(changed).boxed())
             .buffered(AT_ONCE);
-        let (mut changes, mut prefixes) = (BTreeMap::new(), Vec::<(Name, bool)>::new());
+        let mut changes = BTreeMap::new();
+        let mut prefixes = Vec::<(Name, bool)>::new();
         for found in meanings.try_concat().await? {
             match found {
                 PathMeaning::Key(change) => drop(changes.insert(name_of(&change), *change)),
@@ -460,7 +462,8 @@ impl<'a> Sender<'a> {
 
     /// Sends the held-back events of the files that have been written completely.
     async fn release(&mut self) -> Result<()> {
-        let (own, now) = (&*self, Instant::now());
+        let own = &*self;
+        let now = Instant::now();
         let due = Vec::from_iter(
             self.waiting
                 .iter()
@@ -478,7 +481,8 @@ impl<'a> Sender<'a> {
             .buffered(4 * AT_ONCE)
             .try_collect()
             .await?;
-        let (mut complete, mut outdated) = (Vec::new(), Vec::new());
+        let mut complete = Vec::new();
+        let mut outdated = Vec::new();
         for (name, found) in checked {
             let Some(waiting) = self.waiting.get_mut(&name) else {
                 continue;

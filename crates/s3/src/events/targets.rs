@@ -113,10 +113,8 @@ impl Webhooks {
             Some(format!("the webhook {} gets no events: {why}", target.name))
         };
         let orphan = |(target, buckets): (&String, &Vec<String>)| {
-            let (first, others) = (
-                buckets.first().map_or("", String::as_str),
-                buckets.len().saturating_sub(1),
-            );
+            let first = buckets.first().map_or("", String::as_str);
+            let others = buckets.len().saturating_sub(1);
             let others = if others > 0 {
                 format!(" and of {others} more")
             } else {
@@ -280,22 +278,22 @@ impl Target {
         if let Some(token) = self.token.as_ref().map(Secret::read).transpose().map_err(away)? {
             // As in MinIO, a token that contains a space is assumed to begin with its authentication scheme, such as
             // `Basic`.
-            request = match token.contains(' ') {
-                true => request.header("authorization", token.as_bytes()),
-                false => request.bearer_auth(token),
+            request = if token.contains(' ') {
+                request.header("authorization", token.as_bytes())
+            } else {
+                request.bearer_auth(token)
             };
         }
-        let mut answer = request
-            .body(message)
-            .send()
-            .await
-            .map_err(|error| match error.is_timeout() {
-                true => (
+        let mut answer = request.body(message).send().await.map_err(|error| {
+            if error.is_timeout() {
+                (
                     DeliveryFailure::TimedOut,
                     format!("it has not answered within {} s", limit.as_secs()),
-                ),
-                false => away(outbound::cause(error)),
-            })?;
+                )
+            } else {
+                away(outbound::cause(error))
+            }
+        })?;
         // The connection can be used again if a short answer is read to its end.
         if answer.content_length().is_some_and(|length| length < 4096) {
             while let Ok(Some(_)) = answer.chunk().await {}

@@ -174,13 +174,13 @@ fn check_has_acls(bucket: &AccessDocument) -> S3Result<()> {
             "ACLs in a bucket with the setting like_minio: use a policy",
         ));
     }
-    match bucket.has_acls() {
-        true => Ok(()),
-        false => Err(s3_error!(
+    if !bucket.has_acls() {
+        return Err(s3_error!(
             AccessControlListNotSupported,
             "the bucket has the object ownership BucketOwnerEnforced: send no ACL, and use a policy"
-        )),
+        ));
     }
+    Ok(())
 }
 
 /// Fails if a request cannot even set the ACL `private`. MinIO accepts that request.
@@ -196,13 +196,13 @@ fn check_allowed(bucket: &AccessDocument, acl: &Acl) -> S3Result<()> {
     if acl.names_others() {
         check_has_acls(bucket)?;
     }
-    match acl.is_public() && bucket.block().block_public_acls {
-        true => Err(s3_error!(
+    if acl.is_public() && bucket.block().block_public_acls {
+        return Err(s3_error!(
             AccessDenied,
             "the public access block of the bucket has BlockPublicAcls"
-        )),
-        false => Ok(()),
+        ));
     }
+    Ok(())
 }
 
 /// Checks that an object may have `acl`, and returns the value to store in the object's attributes.
@@ -299,7 +299,8 @@ pub(crate) async fn put_bucket_acl(
     call: &Call,
     request: S3Request<PutBucketAclInput>,
 ) -> S3Result<S3Response<PutBucketAclOutput>> {
-    let (input, bucket) = (request.input.access_control_policy, &request.input.bucket);
+    let input = request.input.access_control_policy;
+    let bucket = &request.input.bucket;
     let present = buckets::settings_of(&call.session, bucket).await?.access.stored;
     check_accepts_private(&present)?;
     let owner = call.bucket_owner(bucket).await?;

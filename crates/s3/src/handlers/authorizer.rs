@@ -178,7 +178,8 @@ impl InBucket<'_> {
     /// Evaluates the policy and the ACLs for one action. `object` is the object at `key`, if it has been looked up and
     /// exists.
     fn verdict(&self, action: Action, key: Option<&str>, object: Option<&Object>) -> Verdict {
-        let (access, user) = (&self.settings.access, self.user());
+        let access = &self.settings.access;
+        let user = self.user();
         if self.withholds(action) {
             return Verdict::Deny;
         }
@@ -211,9 +212,10 @@ impl InBucket<'_> {
         let verdict = self.verdict(action, Some(key), object);
         // In a bucket without versioning, older versions come from the MinFS history. A policy never grants access to
         // them, because a deleted object must not stay public.
-        match self.settings.versioning == Versioning::Never && version.is_some_and(|id| id != NULL) {
-            true => (verdict.min(Verdict::Silent), action),
-            false => (verdict, action),
+        if self.settings.versioning == Versioning::Never && version.is_some_and(|id| id != NULL) {
+            (verdict.min(Verdict::Silent), action)
+        } else {
+            (verdict, action)
         }
     }
 
@@ -317,9 +319,10 @@ impl InBucket<'_> {
         };
         let actions = || actions.iter().map(|action| action.of_version(version));
         let looks_at_tags = actions().any(|action| access.looks_at_tags(action));
-        let first = match looks_at_tags {
-            true => self.authorizer.as_user(),
-            false => call_for(None),
+        let first = if looks_at_tags {
+            self.authorizer.as_user()
+        } else {
+            call_for(None)
         };
         let refusal = match first {
             Ok(call) => match versions::existing(&call.session, self.name, key, version, what).await {

@@ -23,7 +23,8 @@ pub(crate) async fn list_buckets(
     authorizer: Authorizer,
     request: S3Request<ListBucketsInput>,
 ) -> S3Result<S3Response<ListBucketsOutput>> {
-    let (call, input) = (authorizer.as_user()?, request.input);
+    let call = authorizer.as_user()?;
+    let input = request.input;
     let most = match input.max_buckets.unwrap_or(MAX_BUCKETS) {
         most @ 1.. => most.min(MAX_BUCKETS).unsigned_abs() as usize,
         _ => return Err(s3_error!(InvalidArgument, "max-buckets must be more than 0")),
@@ -31,7 +32,8 @@ pub(crate) async fn list_buckets(
     let is_here = input
         .bucket_region
         .is_none_or(|region| region == call.settings.region);
-    let (prefix, after) = (input.prefix.clone().unwrap_or_default(), input.continuation_token);
+    let prefix = input.prefix.clone().unwrap_or_default();
+    let after = input.continuation_token;
     let is_wanted = |name: &str| {
         is_here
             && is_bucket_name(name)
@@ -80,7 +82,8 @@ pub(crate) async fn create_bucket(
     authorizer: Authorizer,
     request: S3Request<CreateBucketInput>,
 ) -> S3Result<S3Response<CreateBucketOutput>> {
-    let (call, input) = (authorizer.as_user()?, request.input);
+    let call = authorizer.as_user()?;
+    let input = request.input;
     let bucket = input.bucket.as_str();
     // Each dot-separated part of the name must be a valid label in a host name.
     if !s3s::path::check_bucket_name(bucket) || bucket.contains(".-") || bucket.contains("-.") {

@@ -124,7 +124,8 @@ impl Call {
     /// Fails with `SlowDown` if the memory is not available.
     pub(crate) fn reserve_for(&self, object: &Object) -> s3s::S3Result<()> {
         let blocks = object.opened.iter().flat_map(|opened| opened.blocks());
-        let (mut count, mut contents) = (0_usize, 0);
+        let mut count = 0_usize;
+        let mut contents = 0;
         for block in blocks {
             let stored = block.extents.iter().filter_map(|extent| extent.stored.as_ref());
             contents += stored.map(|stored| stored.content.len()).sum::<usize>();
@@ -142,9 +143,10 @@ impl Call {
         let scheme = forwarded_scheme(headers);
         let scheme = scheme.unwrap_or(self.session.client().options().tls.http_scheme());
         let key = url_encoded(key);
-        Some(match self.is_virtual_host {
-            true => format!("{scheme}://{host}/{key}"),
-            false => format!("{scheme}://{host}/{bucket}/{key}"),
+        Some(if self.is_virtual_host {
+            format!("{scheme}://{host}/{key}")
+        } else {
+            format!("{scheme}://{host}/{bucket}/{key}")
         })
     }
 }

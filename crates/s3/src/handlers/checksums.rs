@@ -48,9 +48,10 @@ pub(crate) fn checksums_of_part(part: &CompletedPart) -> Vec<StoredChecksum> {
 }
 
 fn kind_of(checksum: &StoredChecksum) -> &'static str {
-    match checksum.is_composite() {
-        true => ChecksumType::COMPOSITE,
-        false => ChecksumType::FULL_OBJECT,
+    if checksum.is_composite() {
+        ChecksumType::COMPOSITE
+    } else {
+        ChecksumType::FULL_OBJECT
     }
 }
 

@@ -128,10 +128,10 @@ pub(crate) fn check_all(headers: &HeaderMap, prefix: &str, object: &Object) -> S
             return Err(s3_error!(InvalidArgument, "{prefix}{name} is not a date of HTTP"));
         }
     }
-    match is_modified(headers, prefix, object)? {
-        true => Ok(()),
-        false => Err(StoreError::ConditionFailed.into()),
+    if !is_modified(headers, prefix, object)? {
+        return Err(StoreError::ConditionFailed.into());
     }
+    Ok(())
 }
 
 /// Returns the byte range to send. Returns `None` for the whole object: when the `Range` header is missing or is not a
@@ -178,7 +178,8 @@ fn range_in(header: &str) -> Option<Range> {
             last: None,
         }),
         (first, last) => {
-            let (first, last) = (number(first)?, number(last)?);
+            let first = number(first)?;
+            let last = number(last)?;
             (first <= last).then_some(Range::Int {
                 first,
                 last: Some(last),

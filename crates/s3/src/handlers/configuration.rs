@@ -117,9 +117,10 @@ const ALL_VERSIONS: &str = "ExpiredObjectAllVersions";
 const VARIES: &str = TransitionDefaultMinimumObjectSize::VARIES_BY_STORAGE_CLASS;
 
 fn minimum_size(lifecycle: &RawRules) -> TransitionDefaultMinimumObjectSize {
-    TransitionDefaultMinimumObjectSize::from_static(match lifecycle.varies_by_storage_class {
-        true => VARIES,
-        false => TransitionDefaultMinimumObjectSize::ALL_STORAGE_CLASSES_128K,
+    TransitionDefaultMinimumObjectSize::from_static(if lifecycle.varies_by_storage_class {
+        VARIES
+    } else {
+        TransitionDefaultMinimumObjectSize::ALL_STORAGE_CLASSES_128K
     })
 }
 

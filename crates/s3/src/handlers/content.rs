@@ -166,7 +166,8 @@ pub(crate) async fn whole_body(
             "less than {PROGRESS} bytes of the body arrived in {stall:?}"
         )
     };
-    let (mut due, mut until) = (whole.len() + PROGRESS, Instant::now() + stall);
+    let mut due = whole.len() + PROGRESS;
+    let mut until = Instant::now() + stall;
     while let Some(bytes) = timeout_at(until, body.next()).await.map_err(late)? {
         let bytes = bytes.map_err(|failure| of_body(&failure))?;
         if whole.len() + bytes.len() > most {

@@ -151,7 +151,8 @@ pub(crate) async fn copy_object(
 ) -> S3Result<S3Response<CopyObjectOutput>> {
     let input = request.input;
 
-    let (bucket, key) = (input.bucket.as_str(), input.key.as_str());
+    let bucket = input.bucket.as_str();
+    let key = input.key.as_str();
     let directive = input.metadata_directive.as_ref().map(MetadataDirective::as_str);
     let metadata = input
         .metadata

@@ -77,7 +77,8 @@ pub(crate) async fn delete_objects(
 ) -> S3Result<S3Response<DeleteObjectsOutput>> {
     let DeleteObjectsInput { bucket, delete, .. } = request.input;
 
-    let (objects, quiet) = (delete.objects, delete.quiet.unwrap_or(false));
+    let objects = delete.objects;
+    let quiet = delete.quiet.unwrap_or(false);
     if objects.is_empty() || objects.len() > MAX_DELETED {
         return Err(s3_error!(
             MalformedXML,
@@ -102,7 +103,8 @@ pub(crate) async fn delete_objects(
             .await?;
     }
     let results = delete_each(&authorizer, &bucket, deletions).await?;
-    let (mut deleted, mut errors) = (Vec::new(), Vec::new());
+    let mut deleted = Vec::new();
+    let mut errors = Vec::new();
     for (object, result) in objects.into_iter().zip(results) {
         match result {
             Ok(Deleted { marker, version }) => deleted.push(DeletedObject {
@@ -130,7 +132,8 @@ async fn delete_each(
     let bucket = authorizer.in_bucket(name).await?;
     // Deletions that get the same rights from the policy are performed as one batch.
     let mut groups: BTreeMap<ByPolicy, (Call, Vec<usize>, Vec<Deletion>)> = BTreeMap::new();
-    let (mut results, mut administers) = (BTreeMap::new(), None);
+    let mut results = BTreeMap::new();
+    let mut administers = None;
     for (position, mut deletion) in deletions.into_iter().enumerate() {
         match allow(&bucket, &mut deletion, &mut administers).await {
             Ok(call) => {

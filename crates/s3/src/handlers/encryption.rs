@@ -83,13 +83,13 @@ fn key_behind(prefix: &str, headers: &HeaderMap, is_tls: bool) -> S3Result<Optio
     let key = CustomerKey(
         key.ok_or_else(|| s3_error!(InvalidArgument, "the key of SSE-C has 32 bytes, in Base64"))?,
     );
-    match md5_of(&key) == md5 {
-        true => Ok(Some(key)),
-        false => Err(s3_error!(
+    if md5_of(&key) != md5 {
+        return Err(s3_error!(
             InvalidArgument,
             "the key of SSE-C has another MD5 than the request says"
-        )),
+        ));
     }
+    Ok(Some(key))
 }
 
 fn md5_of(key: &CustomerKey) -> String {
@@ -116,7 +116,8 @@ pub(crate) async fn key_to_write(
     bucket: &str,
     headers: &HeaderMap,
 ) -> S3Result<Option<CustomerKey>> {
-    let (key, algorithm) = (key_behind("x-amz", headers, call.is_tls)?, text_of(headers, SSE));
+    let key = key_behind("x-amz", headers, call.is_tls)?;
+    let algorithm = text_of(headers, SSE);
     let names_kms = ["aws-kms-key-id", "context"]
         .iter()
         .any(|end| text_of(headers, &format!("{SSE}-{end}")).is_some());
@@ -157,7 +158,8 @@ pub(crate) async fn key_to_write(
 
 /// Returns the response headers that report how an object is encrypted.
 pub(crate) async fn encryption_headers(call: &Call, bucket: &str, key: Option<&CustomerKey>) -> HeaderMap {
-    let (mut headers, algorithm) = (HeaderMap::new(), HeaderValue::from_static(AES256));
+    let mut headers = HeaderMap::new();
+    let algorithm = HeaderValue::from_static(AES256);
     if let Some(Ok(md5)) = key.map(|key| md5_of(key).try_into()) {
         headers.insert("x-amz-server-side-encryption-customer-algorithm", algorithm);
         headers.insert("x-amz-server-side-encryption-customer-key-md5", md5);

@@ -68,9 +68,10 @@ pub(crate) fn is_forbidden_in_xml(c: char) -> bool {
 /// Replaces the characters that XML forbids. Each text of a user must pass through this before it goes into a response,
 /// because s3s refuses to write a response with a control character.
 pub(crate) fn for_xml(text: String) -> String {
-    match text.contains(is_forbidden_in_xml) {
-        true => text.replace(is_forbidden_in_xml, "\u{fffd}"),
-        false => text,
+    if text.contains(is_forbidden_in_xml) {
+        text.replace(is_forbidden_in_xml, "\u{fffd}")
+    } else {
+        text
     }
 }
 
@@ -103,9 +104,10 @@ impl Encoding {
     /// keys.
     pub(crate) fn marker(self, key: String) -> String {
         self.of(
-            match key.starts_with(ESCAPED_MARKER) || !self.0 && key.contains(is_forbidden_in_xml) {
-                true => format!("{ESCAPED_MARKER}{}", url_encoded(&key)),
-                false => key,
+            if key.starts_with(ESCAPED_MARKER) || !self.0 && key.contains(is_forbidden_in_xml) {
+                format!("{ESCAPED_MARKER}{}", url_encoded(&key))
+            } else {
+                key
             },
         )
     }
@@ -115,10 +117,7 @@ impl Encoding {
     }
 
     pub(crate) fn of(self, text: String) -> String {
-        match self.0 {
-            true => url_encoded(&text),
-            false => for_xml(text),
-        }
+        if self.0 { url_encoded(&text) } else { for_xml(text) }
     }
 }
 

@@ -68,8 +68,8 @@ async fn listed(
     mut metadata: Option<&mut ListedMetadata<'_>>,
 ) -> S3Result<ListedPage> {
     let (found, next) = list::list(&call.session, bucket, wanted).await?;
-    let owners = match with_owner {
-        true => Some(
+    let owners = if with_owner {
+        Some(
             call.owners(
                 bucket,
                 found
@@ -79,10 +79,12 @@ async fn listed(
                     .collect(),
             )
             .await?,
-        ),
-        false => None,
+        )
+    } else {
+        None
     };
-    let (mut objects, mut prefixes) = (Vec::new(), Vec::new());
+    let mut objects = Vec::new();
+    let mut prefixes = Vec::new();
     for FoundObject { key, node, .. } in found {
         if let Some((metadata, node)) = metadata.as_mut().zip(node.as_ref()) {
             metadata.add(&key, None, &Attributes::of(node));

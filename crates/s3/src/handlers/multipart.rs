@@ -107,9 +107,10 @@ pub(crate) async fn complete_multipart_upload(
     let stored =
         complete::complete(&call.session, &input.bucket, &input.key, &input.upload_id, wanted).await?;
     let sums = checksum_fields(stored.checksum);
-    let headers = match stored.is_sealed && key.is_none() {
-        true => http::HeaderMap::new(),
-        false => encryption_headers(call, &input.bucket, key.as_ref()).await,
+    let headers = if stored.is_sealed && key.is_none() {
+        http::HeaderMap::new()
+    } else {
+        encryption_headers(call, &input.bucket, key.as_ref()).await
     };
     let output = CompleteMultipartUploadOutput {
         location: call.url_of(&request.headers, &input.bucket, &input.key),
@@ -190,16 +191,15 @@ pub(crate) async fn list_multipart_uploads(
     let most = usize::try_from(limit(input.max_uploads)?).unwrap_or(0);
     let prefix = input.prefix.clone().unwrap_or_default();
     let delimiter = input.delimiter.clone().unwrap_or_default();
-    let (after, after_id) = (
-        key_of_marker(input.key_marker.as_ref()),
-        input.upload_id_marker.clone(),
-    );
+    let after = key_of_marker(input.key_marker.as_ref());
+    let after_id = input.upload_id_marker.clone();
     // Collect the first `most` entries in the order of key and upload id, plus one that shows whether the page is
     // truncated. The entry of a common prefix has an empty id and no upload.
     let mut page = BTreeMap::new();
     call.session.bucket(&input.bucket).await?;
     let add = |upload: Upload, directory: Node| {
-        let (id, began) = (directory.name, directory.version);
+        let id = directory.name;
+        let began = directory.version;
         let is_behind = after.as_ref().is_none_or(|after| match upload.key.cmp(after) {
             std::cmp::Ordering::Greater => true,
             std::cmp::Ordering::Equal => after_id.as_ref().is_some_and(|after| id > *after),
@@ -232,7 +232,8 @@ pub(crate) async fn list_multipart_uploads(
     let truncated = page.len() > most && page.pop_last().is_some();
     let (next_key_marker, next_upload_id_marker) =
         page.keys().next_back().filter(|_| truncated).cloned().unzip();
-    let (mut uploads, mut prefixes) = (Vec::new(), Vec::new());
+    let mut uploads = Vec::new();
+    let mut prefixes = Vec::new();
     let uids = page.values().flatten().map(|(.., uid, _)| *uid).collect();
     let owners = call.owners(&input.bucket, uids).await?;
     for ((key, id), upload) in page {

@@ -29,9 +29,10 @@ pub(crate) async fn get_bucket_notification_configuration(
                     filter_rules: Some(parts),
                 }),
             }),
-            queue_arn: for_xml(match rule.target.starts_with("arn:") {
-                true => rule.target,
-                false => format!("arn:minio:sqs::{}:webhook", rule.target),
+            queue_arn: for_xml(if rule.target.starts_with("arn:") {
+                rule.target
+            } else {
+                format!("arn:minio:sqs::{}:webhook", rule.target)
             }),
             events: rule.events.into_iter().map(|name| for_xml(name).into()).collect(),
             id: Some(for_xml(rule.id)),
@@ -45,7 +46,8 @@ pub(crate) async fn get_bucket_notification_configuration(
 }
 
 fn rule_of(sent: QueueConfiguration) -> S3Result<Rule> {
-    let (mut prefix, mut suffix) = (None, None);
+    let mut prefix = None;
+    let mut suffix = None;
     for FilterRule { name, value } in sent
         .filter
         .and_then(|it| it.key?.filter_rules)
@@ -76,7 +78,8 @@ pub(crate) async fn put_bucket_notification_configuration(
     call: &Call,
     request: S3Request<PutBucketNotificationConfigurationInput>,
 ) -> S3Result<S3Response<PutBucketNotificationConfigurationOutput>> {
-    let (session, bucket) = (&call.session, &request.input.bucket);
+    let session = &call.session;
+    let bucket = &request.input.bucket;
     let node = session.bucket_node(bucket).await?;
     let sent = request
         .input
@@ -96,7 +99,8 @@ pub(crate) async fn put_bucket_notification_configuration(
             rule.target
         ));
     }
-    let (client, path) = (session.client(), session.bucket_path(bucket));
+    let client = session.client();
+    let path = session.bucket_path(bucket);
     if !sent.is_empty() && client.stat_link(&path).await.map_err(StoreError::from)?.inode != node.inode {
         return Err(s3_error!(
             InvalidRequest,

@@ -176,9 +176,10 @@ pub(crate) async fn put_bucket_ownership_controls(
     let ownership = ownership.ok_or_else(malformed)?;
     let set = |stored: &mut AccessDocument| {
         stored.ownership = Some(ownership);
-        match !stored.has_acls() && stored.acl.names_others() {
-            true => Err(acl_in_the_way()),
-            false => Ok(()),
+        if !stored.has_acls() && stored.acl.names_others() {
+            Err(acl_in_the_way())
+        } else {
+            Ok(())
         }
     };
     change(call, &request.input.bucket, set).await

@@ -87,7 +87,8 @@ pub(crate) async fn new_object(
     }
     let settings = call.session.bucket(bucket).await?;
     let is_for_owner = acl == Acl::canned("bucket-owner-full-control");
-    let (stored, mut acl) = (&settings.access.stored, acl.unwrap_or_default());
+    let stored = &settings.access.stored;
+    let mut acl = acl.unwrap_or_default();
     let mut owner = call.session.user.clone();
     if stored.ownership == Some(Ownership::BucketOwnerPreferred) && is_for_owner {
         (owner, acl) = (call.bucket_owner(bucket).await?, Acl::default());
@@ -157,13 +158,13 @@ fn metadata_of(metadata: Option<Metadata>) -> S3Result<BTreeMap<String, String>>
         .iter()
         .map(|(name, value)| name.len() + value.len())
         .sum();
-    match bytes <= MAX_METADATA {
-        true => Ok(metadata),
-        false => Err(s3_error!(
+    if bytes > MAX_METADATA {
+        return Err(s3_error!(
             MetadataTooLarge,
             "the metadata have {bytes} bytes, more than {MAX_METADATA}"
-        )),
+        ));
     }
+    Ok(metadata)
 }
 
 /// Returns the stored headers of an object. A value that is not a valid header is omitted, since other programs can
@@ -193,7 +194,8 @@ pub(crate) fn headers_of(attributes: &Attributes, key: &str) -> HeaderMap {
 /// Returns the stored user metadata of an object, without the entries that have an invalid header name or exceed the
 /// size limit.
 pub(crate) fn metadata_in(attributes: &Attributes) -> Option<Metadata> {
-    let (all, mut bytes) = (attributes.metadata.clone().into_iter(), 0);
+    let all = attributes.metadata.clone().into_iter();
+    let mut bytes = 0;
     let valid = all.filter(|(name, value)| {
         bytes += name.len() + value.len();
         HeaderName::try_from(name).is_ok() && bytes <= MAX_METADATA

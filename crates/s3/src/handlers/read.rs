@@ -88,8 +88,11 @@ fn wanted_part(
 /// A function cannot do this, because s3s gives GET and HEAD separate types without a common trait.
 macro_rules! answer {
     ($output:ident, $authorizer:expr, $request:expr, $what:expr) => {{
-        let (input, given) = (&$request.input, &$request.headers);
-        let (bucket, key, version) = (&*input.bucket, &*input.key, input.version_id.as_deref());
+        let input = &$request.input;
+        let given = &$request.headers;
+        let bucket = &*input.bucket;
+        let key = &*input.key;
+        let version = input.version_id.as_deref();
         let (call, object, customer_key) =
             unlocked(&$authorizer, &[Action::GetObject], bucket, key, version, $what).await?;
         let versioning = call.session.bucket(bucket).await?.versioning;
@@ -289,11 +292,10 @@ pub(crate) async fn get_object_attributes(
     request: S3Request<GetObjectAttributesInput>,
 ) -> S3Result<S3Response<GetObjectAttributesOutput>> {
     let input = request.input;
-    let (bucket, key) = (input.bucket.as_str(), input.key.as_str());
-    let (actions, version) = (
-        [Action::GetObject, Action::GetObjectAttributes],
-        input.version_id.as_deref(),
-    );
+    let bucket = input.bucket.as_str();
+    let key = input.key.as_str();
+    let actions = [Action::GetObject, Action::GetObjectAttributes];
+    let version = input.version_id.as_deref();
     let (call, object, _) = unlocked(&authorizer, &actions, bucket, key, version, Find::Attributes).await?;
     let versioning = call.session.bucket(bucket).await?.versioning;
     check_conditions(&request.headers, &object, versioning, &HeaderMap::new())?;

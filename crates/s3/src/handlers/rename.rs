@@ -32,7 +32,8 @@ pub(crate) async fn rename_object(
     authorizer: Authorizer,
     request: S3Request<PutObjectInput>,
 ) -> S3Result<S3Response<PutObjectOutput>> {
-    let (headers, PutObjectInput { bucket, key, .. }) = (&request.headers, &request.input);
+    let headers = &request.headers;
+    let PutObjectInput { bucket, key, .. } = &request.input;
     let from = source_in(
         &text_of(headers, "x-amz-rename-source").unwrap_or_default(),
         bucket,
@@ -44,7 +45,8 @@ pub(crate) async fn rename_object(
         ));
     }
     let in_bucket = authorizer.in_bucket(bucket).await?;
-    let (old, new) = (Some(from.as_str()), Some(key.as_str()));
+    let old = Some(from.as_str());
+    let new = Some(key.as_str());
     let actions = [(Action::DeleteObject, old), (Action::PutObject, new)];
     let writer = in_bucket.allow(&actions).await?;
     let token = text_of(headers, "x-amz-client-token");

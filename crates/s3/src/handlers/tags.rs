@@ -38,11 +38,11 @@ fn checked(
             return Err(s3_error!(InvalidTag, "two tags have the same name: {name}"));
         }
     }
-    match checked.len() <= most {
-        true => Ok(checked),
+    if checked.len() > most {
         // AWS uses the error code `InvalidTag` for too many tags on both objects and buckets.
-        false => Err(s3_error!(InvalidTag, "there can be {most} tags at most")),
+        return Err(s3_error!(InvalidTag, "there can be {most} tags at most"));
     }
+    Ok(checked)
 }
 
 /// The tags in the header `x-amz-tagging`.

@@ -72,7 +72,8 @@ pub(crate) async fn list_object_versions(
             metadata.add(&version.key, Some(&version.id), &Attributes::of(node));
         }
         let marked_at = time_of_marker(&version);
-        let (key, id) = (encoding.of(version.key), version.id);
+        let key = encoding.of(version.key);
+        let id = version.id;
         if id.is_empty() {
             prefixes.push(CommonPrefix { prefix: Some(key) });
             continue;

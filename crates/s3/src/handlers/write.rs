@@ -73,7 +73,8 @@ pub(crate) async fn put_object(
     if authorizer.facts.operation == "RenameObject" {
         return Box::pin(rename_object(authorizer, request)).await;
     }
-    let (mut input, headers) = (request.input, &request.headers);
+    let mut input = request.input;
+    let headers = &request.headers;
     if let Some(FormFile(file)) = request.extensions.get() {
         (input.body, input.content_length) = (Some(s3s::Body::from(file.clone()).into()), None);
     }

@@ -102,11 +102,14 @@ pub(crate) fn operation_of(
     headers: &HeaderMap,
 ) -> Option<&'static Operation> {
     let parameters: Vec<_> = parameters_of(uri).take(MAX_PARAMETERS).collect();
-    let is_there = |selector: &&str| match selector.starts_with("x-amz-") {
-        true => headers.contains_key(*selector),
-        false => parameters
-            .iter()
-            .any(|(name, value)| has(&[selector], name, value.as_bytes())),
+    let is_there = |selector: &&str| {
+        if selector.starts_with("x-amz-") {
+            headers.contains_key(*selector)
+        } else {
+            parameters
+                .iter()
+                .any(|(name, value)| has(&[selector], name, value.as_bytes()))
+        }
     };
     let mut possible = OPERATIONS
         .iter()
@@ -180,9 +183,10 @@ fn is_cache_buster(name: &str, value: &str) -> bool {
         .bytes()
         .all(|byte| byte.is_ascii_alphabetic() || byte == b'-');
     let is_parameter = || OPERATIONS.iter().any(|other| other.parameters.contains(&name));
-    match value.is_empty() {
-        true => !is_word || is_parameter(),
-        false => !ADDRESSING.contains(&name),
+    if value.is_empty() {
+        !is_word || is_parameter()
+    } else {
+        !ADDRESSING.contains(&name)
     }
 }
 
@@ -196,7 +200,8 @@ pub(crate) fn check_headers(operation: &Operation, headers: &HeaderMap) -> S3Res
         ));
     }
     for (name, value) in headers {
-        let (name, value) = (name.as_str(), value.as_bytes());
+        let name = name.as_str();
+        let value = value.as_bytes();
         // SDKs send an empty header for an empty argument.
         if !is_meaningful(name) || value.is_empty() {
             continue;

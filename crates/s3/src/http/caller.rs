@@ -51,12 +51,13 @@ impl Caller {
                 self.0.is_proven.store(true, Ordering::Relaxed);
                 // Refuse a key without any rights here. Otherwise a bucket policy that names the user would still give
                 // it access.
-                match self.scope().is_some_and(|grants| grants.is_empty()) {
-                    true => Err(s3_error!(
+                if self.scope().is_some_and(|grants| grants.is_empty()) {
+                    Err(s3_error!(
                         AccessDenied,
                         "the rules of single sign-on that gave this key do not admit its person any more"
-                    )),
-                    false => Ok(user.to_owned()),
+                    ))
+                } else {
+                    Ok(user.to_owned())
                 }
             }
             (None, None) => Ok(ANONYMOUS.to_owned()),
@@ -153,10 +154,8 @@ mod tests {
     #[tokio::test]
     async fn the_user_is_the_owner_of_the_secret_that_verified_the_request() {
         let keys = Arc::new(Changing(Mutex::new(vec!["bob", "anna"])));
-        let (first, second) = (
-            Caller::new(keys.clone(), Peer::default()),
-            Caller::new(keys, Peer::default()),
-        );
+        let first = Caller::new(keys.clone(), Peer::default());
+        let second = Caller::new(keys, Peer::default());
         let credentials = Credentials {
             access_key: "id".to_owned(),
             secret_key: first.secret_key("id").await.unwrap(),

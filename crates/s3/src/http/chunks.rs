@@ -208,10 +208,10 @@ impl Chunks {
 
     /// Reads at least one byte and at most `most` bytes.
     async fn piece(&mut self, most: usize) -> S3Result<Bytes> {
-        match self.has_more().await? {
-            true => Ok(self.rest.split_to(most.min(self.rest.len()))),
-            false => Err(not_valid("they end too early")),
+        if !self.has_more().await? {
+            return Err(not_valid("they end too early"));
         }
+        Ok(self.rest.split_to(most.min(self.rest.len())))
     }
 
     /// Waits until `rest` has bytes, or the body ends.

@@ -70,7 +70,8 @@ impl Handlers {
         let Some(mut admitted) = request.extensions.remove::<Admitted>() else {
             return Err(s3_error!(AccessDenied, "the request is not signed"));
         };
-        let (name, found) = (admitted.operation.name, input.trim_end_matches("Input"));
+        let name = admitted.operation.name;
+        let found = input.trim_end_matches("Input");
         if name != found && (name, found) != ("RenameObject", "PutObject") {
             return Err(s3_error!(
                 NotImplemented,

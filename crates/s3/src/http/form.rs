@@ -152,7 +152,8 @@ pub(crate) async fn answer(
         of_fields,
     };
     let file = Arc::new(OnceLock::new());
-    let (arrived, sender) = (file.clone(), caller.clone());
+    let arrived = file.clone();
+    let sender = caller.clone();
     let has = |name: &str| form.fields.iter().any(|(found, _)| found == name);
     let signature = match (has("x-amz-signature"), has("signature")) {
         (true, _) => Some(("POST", "AWS4-HMAC-SHA256")),
@@ -253,7 +254,9 @@ impl Form {
         let Some(boundary) = content_type.and_then(|value| parameter(value, "boundary")) else {
             return Err(s3_error!(MalformedPOSTRequest, "the form has no boundary"));
         };
-        let (mut begun, mut parsed, mut reserved) = (BytesMut::new(), 0, None);
+        let mut begun = BytesMut::new();
+        let mut parsed = 0;
+        let mut reserved = None;
         while begun.len() < MAX_FIELDS
             && let Some(bytes) = body.next().await
         {
@@ -361,16 +364,16 @@ impl Form {
         let policy = policy.and_then(|(_, policy)| BASE64_STANDARD.decode(policy).ok());
         let policy: serde_json::Value =
             serde_json::from_slice(&policy.unwrap_or_default()).unwrap_or_default();
-        match policy["expiration"]
+        if policy["expiration"]
             .as_str()
             .is_some_and(|time| time.contains(' '))
         {
-            true => Err(s3_error!(
+            return Err(s3_error!(
                 InvalidPolicyDocument,
                 "the expiration must be in ISO 8601, such as 2030-01-01T12:00:00Z"
-            )),
-            false => Ok(()),
+            ));
         }
+        Ok(())
     }
 
     /// Returns [`Self::headers`], after checking that the gateway supports those headers, and also the query and

@@ -44,14 +44,15 @@ impl Gateway {
         let bucket = bucket
             .filter(|name| is_bucket_name(name))
             .ok_or_else(not_public)?;
-        match method.is_safe()
+        if method.is_safe()
             || settings_of(&self.store, bucket)
                 .await?
                 .access
                 .lets_strangers_write()
         {
-            true => Ok(()),
-            false => Err(not_public()),
+            Ok(())
+        } else {
+            Err(not_public())
         }
     }
 

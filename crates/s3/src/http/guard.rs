@@ -36,13 +36,13 @@ impl Guard {
     /// # Errors
     /// Fails with `SlowDown` if too many requests are already waiting.
     pub(crate) async fn admit(&self, address: IpAddr) -> S3Result<()> {
-        match self.guesses.take_turn(address).await {
-            true => Ok(()),
-            false => Err(s3_error!(
+        if !self.guesses.take_turn(address).await {
+            return Err(s3_error!(
                 SlowDown,
                 "too many wrong signatures came from {address}"
-            )),
+            ));
         }
+        Ok(())
     }
 
     /// Counts a refused single sign-on token as a failed authentication from `address`.

@@ -64,14 +64,17 @@ pub(crate) fn bucket_of<B>(request: &Request<B>, settings: &Settings) -> Option<
 pub(crate) fn level_of(uri: &Uri, headers: &HeaderMap, settings: &Settings) -> Level {
     let path = percent_decode_str(uri.path()).decode_utf8_lossy();
     let path = path.strip_prefix('/').unwrap_or(&path);
-    let key = match is_virtual_host(headers, settings) {
-        true => path,
-        false if path.is_empty() => return Level::Root,
-        false => path.split_once('/').map_or("", |(_, key)| key),
+    let key = if is_virtual_host(headers, settings) {
+        path
+    } else if path.is_empty() {
+        return Level::Root;
+    } else {
+        path.split_once('/').map_or("", |(_, key)| key)
     };
-    match key.is_empty() {
-        true => Level::Bucket,
-        false => Level::Object,
+    if key.is_empty() {
+        Level::Bucket
+    } else {
+        Level::Object
     }
 }
 

@@ -50,7 +50,8 @@ impl Requests {
     }
 
     fn register(&self, registry: &mut Registry) {
-        let (mut counts, mut durations) = (Vec::new(), Vec::new());
+        let mut counts = Vec::new();
+        let mut durations = Vec::new();
         for (operation, answers) in self.lock().iter() {
             let operation = ("operation", (*operation).to_owned());
             for (status, count) in &answers.by_status {
@@ -125,7 +126,8 @@ impl Monitored for Monitor {
     }
 
     fn metrics(&self) -> BoxFuture<'_, Registry> {
-        let (mut registry, tls) = (registry(), &self.gateway.tls);
+        let mut registry = registry();
+        let tls = &self.gateway.tls;
         self.requests.register(&mut registry);
         self.gateway.webhooks.register(&mut registry);
         self.gateway.problems.register(&mut registry);

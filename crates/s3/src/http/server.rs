@@ -52,7 +52,8 @@ pub(crate) async fn serve(
     gateway: Arc<Gateway>,
     stop: BoxFuture<'_, ()>,
 ) {
-    let (connections, requests) = (ConnectionMetrics::default(), Arc::<Requests>::default());
+    let connections = ConnectionMetrics::default();
+    let requests = Arc::<Requests>::default();
     let mut port = Port::new(PORT, listener, gateway.settings.connections, &connections);
     port.when_full = WhenFull::Evict;
     let monitor = Box::new(Monitor {
@@ -130,7 +131,9 @@ struct Handler {
 
 impl Handler {
     async fn count(&self, request: Request<Body>) -> HttpResponse {
-        let (method, uri, headers) = (request.method(), request.uri(), request.headers());
+        let method = request.method();
+        let uri = request.uri();
+        let headers = request.headers();
         let level = level_of(uri, headers, &self.server.gateway.settings);
         let operation = match operation_of(method, level, uri, headers) {
             _ if method == Method::OPTIONS => "Preflight",
@@ -147,7 +150,9 @@ impl Handler {
 
     async fn answer(&self, request: Request<Body>) -> HttpResponse {
         let Server { gateway, service, .. } = &*self.server;
-        let (guard, connection, address) = (&gateway.guard, &self.connection, self.connection.address());
+        let guard = &gateway.guard;
+        let connection = &self.connection;
+        let address = self.connection.address();
         if let Some(answer) = minio::answer(request.method(), request.uri(), request.headers(), gateway).await
         {
             return answer;
@@ -157,11 +162,13 @@ impl Handler {
         {
             return refused(failure);
         }
-        let (began, id) = (Instant::now(), format!("{:016X}", rand::random::<u64>()));
+        let began = Instant::now();
+        let id = format!("{:016X}", rand::random::<u64>());
         if sts::is_for_sts(&request, gateway) {
             return Box::pin(sts::answer(request, gateway, address, &id)).await;
         }
-        let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+        let method = request.method().clone();
+        let path = request.uri().path().to_owned();
         let host = request.headers().get(http::header::HOST).cloned();
         let caller = Caller::new(
             gateway.keys.clone(),

@@ -60,9 +60,10 @@ impl Service {
     pub(crate) async fn answer(&self, mut request: Request<Body>, caller: &Caller) -> S3Result<HttpResponse> {
         // Do this first, because the query may contain the content type that makes the request a form upload.
         add_headers_of_query(&request.uri().clone(), request.headers_mut())?;
-        let answer = match is_form(&request) {
-            true => Box::pin(form::answer(&self.gateway, &self.dispatcher, request, caller)).await,
-            false => self.verify(request, caller).await,
+        let answer = if is_form(&request) {
+            Box::pin(form::answer(&self.gateway, &self.dispatcher, request, caller)).await
+        } else {
+            self.verify(request, caller).await
         };
         caller.body_failure().map_or(answer, Err)
     }
@@ -74,10 +75,8 @@ impl Service {
         if authorization.is_some_and(|value| value.is_empty()) {
             request.headers_mut().remove(header::AUTHORIZATION);
         }
-        let (signature, settings) = (
-            Signature::of(request.uri(), request.headers())?,
-            &self.gateway.settings,
-        );
+        let signature = Signature::of(request.uri(), request.headers())?;
+        let settings = &self.gateway.settings;
         let mut bucket = None;
         // Like MinIO, accept the requests of curl before version 8.1, which signs the hash of empty content and does not
         // send it. The content of such a request is unsigned.
@@ -184,11 +183,12 @@ impl Service {
             }
             S3Result::Ok((xml::plain_xml(&sent, operation.elements)?.into(), reserved))
         };
-        match length > CHECKED_HERE {
-            true => tokio::task::spawn_blocking(check)
+        if length > CHECKED_HERE {
+            tokio::task::spawn_blocking(check)
                 .await
-                .map_err(s3s::S3Error::internal_error)?,
-            false => check(),
+                .map_err(s3s::S3Error::internal_error)?
+        } else {
+            check()
         }
     }
 }

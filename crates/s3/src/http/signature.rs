@@ -69,10 +69,10 @@ pub(crate) fn field_in<'a>(authorization: &'a str, name: &str) -> Option<&'a str
 /// it is listed.
 fn names_in(list: &str) -> S3Result<HashSet<String>> {
     let mut names = HashSet::new();
-    match list.split(';').all(|name| names.insert(name.to_owned())) {
-        true => Ok(names),
-        false => Err(s3_error!(InvalidArgument, "SignedHeaders names a header twice")),
+    if !list.split(';').all(|name| names.insert(name.to_owned())) {
+        return Err(s3_error!(InvalidArgument, "SignedHeaders names a header twice"));
     }
+    Ok(names)
 }
 
 fn not_signed(name: &str) -> S3Error {
@@ -234,13 +234,13 @@ pub(crate) fn check_date(headers: &HeaderMap, now: i64) -> S3Result<()> {
         .ok()
         .filter(|time| time.unix_timestamp() >= 0)
         .ok_or_else(|| s3_error!(AccessDenied, "the request has no valid Date or x-amz-date"))?;
-    match (time.unix_timestamp() - now).abs() <= MAX_SKEW {
-        true => Ok(()),
-        false => Err(s3_error!(
+    if (time.unix_timestamp() - now).abs() > MAX_SKEW {
+        return Err(s3_error!(
             RequestTimeTooSkewed,
             "the time of the request is more than 15 minutes from that of the gateway: {date}"
-        )),
+        ));
     }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -253,7 +253,8 @@ mod tests {
 
     /// Returns the error code with which the request is refused, or an empty string if it is accepted.
     fn code(uri: &str, lines: &[(&'static str, &[u8])]) -> String {
-        let (uri, mut headers) = (uri.parse().unwrap(), HeaderMap::new());
+        let uri = uri.parse().unwrap();
+        let mut headers = HeaderMap::new();
         for (name, value) in lines {
             headers.append(*name, http::HeaderValue::from_bytes(value).unwrap());
         }
@@ -288,7 +289,8 @@ mod tests {
             ("Sun, 31 Dec 2000 23:44:59 GMT", "RequestTimeTooSkewed"),
             ("", "AccessDenied"),
         ] {
-            let (date, fresh) = (date.as_bytes(), b"Mon, 01 Jan 2001 00:00:00 GMT");
+            let date = date.as_bytes();
+            let fresh = b"Mon, 01 Jan 2001 00:00:00 GMT";
             assert_eq!(code("/", &[signed, ("date", date)]), refusal);
             assert_eq!(
                 code("/", &[signed, ("date", fresh), ("x-amz-date", date)]),

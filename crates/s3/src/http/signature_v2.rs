@@ -42,7 +42,8 @@ fn signed_text<B>(request: &Request<B>, host_bucket: Option<&str>) -> String {
     let headers: Vec<_> = (request.headers().iter())
         .filter_map(|(name, value)| Some((name.as_str(), str::from_utf8(value.as_bytes()).ok()?)))
         .collect();
-    let (method, path) = (request.method().as_str(), request.uri().path());
+    let method = request.method().as_str();
+    let path = request.uri().path();
     create_string_to_sign(
         Mode::HeaderAuth,
         method,

@@ -21,7 +21,8 @@ pub(crate) async fn close_if_unread<F: Future<Output = HttpResponse>>(
     request: Request<Incoming>,
     answer: impl FnOnce(Request<s3s::Body>) -> F,
 ) -> HttpResponse {
-    let (has_content, is_begun) = (!request.body().is_end_stream(), Arc::new(AtomicBool::new(false)));
+    let has_content = !request.body().is_end_stream();
+    let is_begun = Arc::new(AtomicBool::new(false));
     // A request with an empty body gets no `100 Continue`. If the connection stayed open, boto3 would then wait for a
     // second response to its next request.
     let waits_in_vain = !has_content && request.headers().contains_key(EXPECT);

@@ -38,10 +38,10 @@ fn malformed(why: impl std::fmt::Display) -> S3Error {
 }
 
 fn check_limit(found: usize, most: usize, what: &str) -> S3Result<()> {
-    match found <= most {
-        true => Ok(()),
-        false => Err(malformed(format!("it has more than {most} {what}"))),
+    if found > most {
+        return Err(malformed(format!("it has more than {most} {what}")));
     }
+    Ok(())
 }
 
 /// Escapes carriage returns in a response, and replaces the characters that XML 1.0 forbids in the elements that we add.
@@ -73,10 +73,12 @@ pub(crate) fn unquote_etag(answer: &mut Body) {
 pub(crate) fn plain_xml(body: &[u8], elements: &[&str]) -> S3Result<String> {
     let mut reader = Reader::from_str(std::str::from_utf8(body).map_err(malformed)?);
     reader.config_mut().expand_empty_elements = true;
-    let (mut plain, mut text) = (String::new(), String::new());
+    let mut plain = String::new();
+    let mut text = String::new();
     // The names of the XML elements that have started but not yet ended, beginning with the root.
     let mut open: Vec<String> = Vec::new();
-    let (mut entries, mut all) = (0, 0);
+    let mut entries = 0;
+    let mut all = 0;
     loop {
         check_limit(text.len(), MAX_TEXT, "bytes of text in one element")?;
         check_limit(plain.len(), MAX_BYTES, "bytes")?;
@@ -139,13 +141,13 @@ fn entry_of<'e>(open: &[String], elements: &[&'e str]) -> S3Result<Option<&'e st
 }
 
 fn check_no_text(text: &str, open: &[String]) -> S3Result<()> {
-    match text.trim().is_empty() {
-        true => Ok(()),
-        false => Err(malformed(format!(
+    if !text.trim().is_empty() {
+        return Err(malformed(format!(
             "text between the elements of /{}",
             open.join("/")
-        ))),
+        )));
     }
+    Ok(())
 }
 
 /// Validates the text of an element against its `entry`, which may require an integer or one specific value.

@@ -164,9 +164,10 @@ impl AccessDocument {
             return Acl::default();
         };
         let mut closed = self.closed.iter();
-        match closed.any(|(place, epoch)| *epoch > stored.epoch && is_in(key, place)) {
-            true => stored.grants.clone().without_public(),
-            false => stored.grants.clone(),
+        if closed.any(|(place, epoch)| *epoch > stored.epoch && is_in(key, place)) {
+            stored.grants.clone().without_public()
+        } else {
+            stored.grants.clone()
         }
     }
 
@@ -273,7 +274,8 @@ impl Access {
 
     /// Returns whether the settings may allow an unsigned request to change anything.
     pub(crate) fn lets_strangers_write(&self) -> bool {
-        let (mut statements, mut grants) = (self.policy.statements.iter(), self.stored.acl.0.iter());
+        let mut statements = self.policy.statements.iter();
+        let mut grants = self.stored.acl.0.iter();
         statements.any(|statement| statement.is_for_everybody() && statement.changes())
             || grants.any(|(grantee, permission)| {
                 *grantee == Grantee::Everybody && *permission != Permission::Read

@@ -172,9 +172,12 @@ impl Condition {
         let is_negated = name.contains("Not");
         let texts = |wildcards, ignores_case| {
             let syntax = Syntax { wildcards, variables };
-            let pattern = |value: &String| match ignores_case {
-                true => Pattern::new(&value.to_lowercase(), syntax),
-                false => Pattern::new(value, syntax),
+            let pattern = |value: &String| {
+                if ignores_case {
+                    Pattern::new(&value.to_lowercase(), syntax)
+                } else {
+                    Pattern::new(value, syntax)
+                }
             };
             let patterns: Result<_, String> = values.iter().map(pattern).collect();
             patterns.map(|patterns| Test::Texts(patterns, ignores_case))
@@ -233,7 +236,8 @@ impl Condition {
         let fits = |value: &String| match &self.test {
             Test::Texts(patterns, false) => patterns.iter().any(|pattern| pattern.matches(value, user)),
             Test::Texts(patterns, true) => {
-                let (value, user) = (value.to_lowercase(), user.map(str::to_lowercase));
+                let value = value.to_lowercase();
+                let user = user.map(str::to_lowercase);
                 patterns
                     .iter()
                     .any(|pattern| pattern.matches(&value, user.as_deref()))

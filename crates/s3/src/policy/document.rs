@@ -165,10 +165,10 @@ fn users_in(principal: &Value) -> Result<Option<BTreeSet<String>>, String> {
         user.map(str::to_owned)
             .ok_or_else(|| format!("the principal {name} is no user"))
     };
-    match names.is_empty() {
-        true => Err("the principal is empty".to_owned()),
-        false => names.iter().map(user).collect::<Result<_, _>>().map(Some),
+    if names.is_empty() {
+        return Err("the principal is empty".to_owned());
     }
+    names.iter().map(user).collect::<Result<_, _>>().map(Some)
 }
 
 /// Adds all actions that match `name`, which may contain wildcards. Returns the kinds of resources to which those
@@ -184,10 +184,10 @@ fn add_actions(actions: &mut Actions, name: &str) -> Result<Vec<Subject>, String
     for (subject, names) in WITHOUT_EFFECT {
         subjects.extend(names.split_whitespace().any(is_meant).then_some(subject));
     }
-    match subjects.is_empty() {
-        true => Err(format!("S3 has no action {name}")),
-        false => Ok(subjects),
+    if subjects.is_empty() {
+        return Err(format!("S3 has no action {name}"));
     }
+    Ok(subjects)
 }
 
 /// Returns what the pattern `resource` can match: the bucket itself, its objects, or both. Fails if the pattern is for
@@ -236,7 +236,8 @@ impl Statement {
         }
 
         let (named, is_for_other_resources) = either(json, "Resource")?;
-        let (mut resources, mut covered) = (Vec::new(), Vec::new());
+        let mut resources = Vec::new();
+        let mut covered = Vec::new();
         for name in texts(named, "a resource")? {
             let resource = name.strip_prefix(ARN).or((name == "*").then_some("*"));
             let resource = resource.ok_or_else(|| format!("a resource begins with {ARN}, not as {name}"))?;
@@ -253,7 +254,8 @@ impl Statement {
         }
 
         let (named, is_for_other_actions) = either(json, "Action")?;
-        let (mut actions, mut subjects) = (Actions::default(), Vec::new());
+        let mut actions = Actions::default();
+        let mut subjects = Vec::new();
         for name in texts(named, "an action")? {
             subjects.extend(add_actions(&mut actions, &name)?);
         }
@@ -350,10 +352,10 @@ impl Policy {
         };
         let statements = (1..).zip(json.get("Statement").map_or(&[][..], list_of));
         let statements = statements.map(statement).collect::<Result<Vec<_>, _>>()?;
-        match statements.is_empty() {
-            true => Err("the policy has no statement".to_owned()),
-            false => Ok(Self { statements }),
+        if statements.is_empty() {
+            return Err("the policy has no statement".to_owned());
         }
+        Ok(Self { statements })
     }
 
     /// Returns whether any `Allow` statement (if `allows` is set) or any `Deny` statement (otherwise) applies to

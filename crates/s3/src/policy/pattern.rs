@@ -60,7 +60,9 @@ impl Pattern {
     pub(crate) fn matches(&self, text: &str, user: Option<&str>) -> bool {
         // `again` is the backtracking point: after a mismatch, the last `*` consumes one more character, and matching
         // resumes there.
-        let (mut tokens, mut text, mut again) = (&self.0[..], text, None);
+        let mut tokens = &self.0[..];
+        let mut text = text;
+        let mut again = None;
         loop {
             let rest = match tokens.first() {
                 None if text.is_empty() => return true,

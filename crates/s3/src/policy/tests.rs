@@ -70,7 +70,8 @@ fn a_pattern_matches_what_trying_every_split_finds() {
         variables: true,
     };
     for pattern in words(&['a', 'ä', '*', '?']) {
-        let (pattern, text): (Vec<char>, _) = (pattern, |chars: &[char]| String::from_iter(chars));
+        let pattern: Vec<char> = pattern;
+        let text = |chars: &[char]| String::from_iter(chars);
         let compiled = Pattern::new(&text(&pattern), syntax).unwrap();
         for word in words(&['a', 'ä', '*']) {
             assert_eq!(
@@ -165,7 +166,8 @@ fn operators_treat_missing_single_and_several_values_as_iam_does() {
 
 #[test]
 fn a_value_that_is_too_long_to_compare_gains_nothing() {
-    let (long, condition) = ("a".repeat(5000), json!({"StringLike": {"aws:Referer": "b*"}}));
+    let long = "a".repeat(5000);
+    let condition = json!({"StringLike": {"aws:Referer": "b*"}});
     let deny = [json!({}), json!({"Effect": "Deny", "Condition": condition})];
     assert_eq!(verdict(&deny, None, "a", &[&long]), Verdict::Deny);
     let allow = [json!({"Condition": {"StringNotLike": {"aws:Referer": "b*"}}})];
@@ -261,7 +263,8 @@ fn settings_of_a_later_release_deny_everything() {
 
 #[test]
 fn the_acl_of_an_object_holds_at_its_key_until_that_is_made_private() {
-    let (mut bucket, public) = (AccessDocument::default(), Acl::canned("public-read").unwrap());
+    let mut bucket = AccessDocument::default();
+    let public = Acl::canned("public-read").unwrap();
     let old = bucket.for_object("b", "a/b", public.clone());
     assert!(bucket.of_object("b", "a/c", old.as_ref()).is_private());
     assert!(bucket.of_object("c", "a/b", old.as_ref()).is_private());

@@ -48,7 +48,8 @@ pub(crate) async fn append<C: UploadBody>(
     // Use a random ETag, because an MD5 would require reading the whole object again. As for a multipart upload, the
     // suffix `-1` tells clients that the ETag is not an MD5.
     let etag = format!("{:032x}-1", rand::random::<u128>());
-    let (size, mtime_ms) = (appended.size(), Some(now_ms()));
+    let size = appended.size();
+    let mtime_ms = Some(now_ms());
     let attributes = Attributes {
         content: Some(OfContent {
             size,

@@ -282,7 +282,8 @@ impl Attributes {
 
     /// Returns the change that stores these attributes, replacing all earlier S3 attributes of the file.
     pub(crate) fn change(&self) -> AttributeChange {
-        let (mut change, mut json) = (AttributeChange::default(), Cow::Borrowed(self));
+        let mut change = AttributeChange::default();
+        let mut json = Cow::Borrowed(self);
         if let Some(content) = self
             .content
             .as_ref()
@@ -300,12 +301,11 @@ impl Attributes {
             change.mtime_ms = Imported::parse(record, 0).map(|record| record.modified_ms);
             change.set_extended.insert(IMPORTED.to_owned(), record.clone());
         }
-        match self == &Self::default() {
-            true => change.remove_extended.push(ATTRIBUTES.to_owned()),
-            false => {
-                let stored = serde_json::to_vec(&json).unwrap_or_default();
-                change.set_extended.insert(ATTRIBUTES.to_owned(), stored);
-            }
+        if self == &Self::default() {
+            change.remove_extended.push(ATTRIBUTES.to_owned());
+        } else {
+            let stored = serde_json::to_vec(&json).unwrap_or_default();
+            change.set_extended.insert(ATTRIBUTES.to_owned(), stored);
         }
         change
     }

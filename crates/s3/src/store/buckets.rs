@@ -30,7 +30,8 @@ pub(crate) async fn buckets(
     is_wanted: impl Fn(&str) -> bool,
     most: usize,
 ) -> Result<Vec<Node>> {
-    let (mut pages, mut found) = (session.client().pages(&session.store.root, "")?, Vec::new());
+    let mut pages = session.client().pages(&session.store.root, "")?;
+    let mut found = Vec::new();
     while found.len() < most {
         let page = match pages.next().await {
             // The root may not exist yet, because it is created with the first bucket.
@@ -111,9 +112,10 @@ pub(crate) async fn create_bucket(
     // second step, for which the gateway adds the right to administer.
     let is_only_ownership = access.acl.is_private() && !has_lock;
     let configuration = (*access != AccessDocument::default()).then(|| access::configuration(&path, access));
-    let (at_once, then) = match is_only_ownership {
-        true => (None, configuration),
-        false => (configuration, None),
+    let (at_once, then) = if is_only_ownership {
+        (None, configuration)
+    } else {
+        (configuration, None)
     };
     steps.extend(at_once);
     let mut created = session.client().change_all(steps.clone()).await;
@@ -175,7 +177,8 @@ pub(crate) async fn delete_bucket(session: &Session, bucket: &str) -> Result<()>
 async fn remove_directories_below(session: &Session, path: &str) -> Result<()> {
     // Collect the directories breadth-first, so the deepest ones come last.
     let mut all = vec![path.to_owned()];
-    let (mut next, mut bytes) = (0, 0);
+    let mut next = 0;
+    let mut bytes = 0;
     while next < all.len() && bytes < MAX_REMOVED_BYTES {
         let directory = all[next].clone();
         next += 1;

@@ -52,7 +52,8 @@ pub(crate) struct NamedPart {
 
 /// Returns the uploaded parts that the client lists, after checking their order, ETags and checksums.
 fn chosen(wanted: &[NamedPart], parts: &BTreeMap<i32, Part>) -> Result<Vec<Part>> {
-    let (mut chosen, mut last) = (Vec::new(), 0);
+    let mut chosen = Vec::new();
+    let mut last = 0;
     for part in wanted {
         let number = part.number;
         if number <= last {
@@ -75,10 +76,10 @@ fn chosen(wanted: &[NamedPart], parts: &BTreeMap<i32, Part>) -> Result<Vec<Part>
         }
         chosen.push(found.clone());
     }
-    match chosen.is_empty() {
-        true => Err(StoreError::Malformed("the request names no parts".to_owned())),
-        false => Ok(chosen),
+    if chosen.is_empty() {
+        return Err(StoreError::Malformed("the request names no parts".to_owned()));
     }
+    Ok(chosen)
 }
 
 /// Computes the ETag of a multipart object: the MD5 of the MD5s of all parts, followed by `-` and the number of parts.
@@ -154,29 +155,26 @@ fn checksum_of_parts(upload: &Upload, checksum_type: Option<&str>, parts: &[Part
         Some(wanted) => wanted == "FULL_OBJECT",
         None => algorithm == "CRC64NVME",
     };
-    let value = match is_whole {
-        true => {
-            let (kind, length) = match algorithm.as_str() {
-                "CRC32" => (crc_fast::CrcAlgorithm::Crc32IsoHdlc, 4),
-                "CRC32C" => (crc_fast::CrcAlgorithm::Crc32Iscsi, 4),
-                "CRC64NVME" => (crc_fast::CrcAlgorithm::Crc64Nvme, 8),
-                _ => return None,
-            };
-            let number = |bytes: &[u8]| {
-                bytes
-                    .iter()
-                    .fold(0, |number, byte| number << 8 | u64::from(*byte))
-            };
-            let mut whole = number(&values[0]);
-            for (value, part) in values.iter().zip(parts).skip(1) {
-                whole = crc_fast::checksum_combine(kind, whole, number(value), part.size);
-            }
-            BASE64_STANDARD.encode(&whole.to_be_bytes()[8 - length..])
+    let value = if is_whole {
+        let (kind, length) = match algorithm.as_str() {
+            "CRC32" => (crc_fast::CrcAlgorithm::Crc32IsoHdlc, 4),
+            "CRC32C" => (crc_fast::CrcAlgorithm::Crc32Iscsi, 4),
+            "CRC64NVME" => (crc_fast::CrcAlgorithm::Crc64Nvme, 8),
+            _ => return None,
+        };
+        let number = |bytes: &[u8]| {
+            bytes
+                .iter()
+                .fold(0, |number, byte| number << 8 | u64::from(*byte))
+        };
+        let mut whole = number(&values[0]);
+        for (value, part) in values.iter().zip(parts).skip(1) {
+            whole = crc_fast::checksum_combine(kind, whole, number(value), part.size);
         }
-        false => {
-            let whole = checksum_of(&algorithm, &values.concat())?;
-            format!("{}-{}", whole.value, parts.len())
-        }
+        BASE64_STANDARD.encode(&whole.to_be_bytes()[8 - length..])
+    } else {
+        let whole = checksum_of(&algorithm, &values.concat())?;
+        format!("{}-{}", whole.value, parts.len())
     };
     Some(StoredChecksum { algorithm, value })
 }
@@ -295,7 +293,8 @@ pub(crate) async fn complete(
         content.seal(unlocked, sealed.size);
     }
     let condition = condition_for_file(session, (bucket, key), &wanted.expected).await?;
-    let (crc32c, mtime_ms) = (content.crc32c, content.mtime_ms);
+    let crc32c = content.crc32c;
+    let mtime_ms = content.mtime_ms;
     let mut attributes = upload.attributes;
     attributes.set_content(Some(content));
     let whole = Compose {
@@ -313,7 +312,10 @@ pub(crate) async fn complete(
     let mut lock = upload.lock;
     // Drop a retention that has already expired while the parts were being uploaded.
     lock.retention.take_if(|(_, until_ms)| *until_ms <= now_ms());
-    let (whole, parts, path, directory) = (&whole, &parts, &path, node.inode);
+    let whole = &whole;
+    let parts = &parts;
+    let path = &path;
+    let directory = node.inode;
     let commit = move |condition| {
         async move {
             let mut whole = Compose {
@@ -361,10 +363,8 @@ fn content_of(id: &str, upload: &Upload, parts: &[Part], wanted: &Completion) ->
             "the upload began with the checksum type {begun}"
         )));
     }
-    let (checksum, crc32c) = (
-        checksum_of_parts(upload, checksum_type, parts),
-        crc32c_of_parts(parts),
-    );
+    let checksum = checksum_of_parts(upload, checksum_type, parts);
+    let crc32c = crc32c_of_parts(parts);
     let known = [
         checksum.clone(),
         crc32c

@@ -97,7 +97,8 @@ async fn copy_blocks(
 /// Returns the ETag for a copied range. As in AWS, this is the MD5 of the bytes, if that is known without reading them.
 /// Otherwise it is a hash of the source's identity and the range.
 fn etag_of_range(source: &Object, range: &Range<u64>) -> String {
-    let (node, whole) = (&source.node, source.etag());
+    let node = &source.node;
+    let whole = source.etag();
     if *range == (0..node.size) && !whole.contains('-') {
         return whole;
     }

@@ -122,7 +122,8 @@ pub(crate) async fn tidy(session: &Session, bucket: &str, keys: Vec<String>) {
 }
 
 async fn delete_one(session: &Session, bucket: &str, deletion: &Deletion) -> Result<Deleted> {
-    let (key, versioning) = (deletion.key.as_str(), session.bucket(bucket).await?.versioning);
+    let key = deletion.key.as_str();
+    let versioning = session.bucket(bucket).await?.versioning;
     // In a bucket without versioning, AWS treats the version id `null` as the current object.
     let is_present = |id: &&str| versioning == Versioning::Never && *id == NULL;
     if let Some(id) = deletion.version.as_deref().filter(|id| !is_present(id)) {
@@ -235,7 +236,8 @@ async fn delete_by_path(session: &Session, bucket: &str, key: &str, version: Opt
 /// Permanently deletes one version. Deleting a delete marker undoes the deletion that created it. A missing version is
 /// not an error.
 async fn delete_version(session: &Session, bucket: &str, deletion: &Deletion, id: &str) -> Result<Deleted> {
-    let (key, id) = (deletion.key.clone(), id.to_owned());
+    let key = deletion.key.clone();
+    let id = id.to_owned();
     let found = versions::version(session, bucket, &key, &id).await?;
     match found.as_ref().map(|found| &found.node) {
         Some(Some(node)) if !deletion.is_meant(node) => return Err(StoreError::ConditionFailed),

@@ -108,7 +108,8 @@ pub(crate) async fn make_way(session: &Session, bucket: &str, path: &str) -> Res
     let directories = session.directories(bucket, path);
     // `above` is the deepest directory reached so far. `denied` is the error if the user was not allowed to create that
     // directory.
-    let (mut above, mut denied) = (None, None);
+    let mut above = None;
+    let mut denied = None;
     let creates = directories.iter().map(|path| create_directory(path, implicit()));
     let results = session.client().change_each(creates.collect()).await?;
     for (directory, result) in directories.iter().zip(results) {

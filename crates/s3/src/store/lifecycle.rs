@@ -81,7 +81,8 @@ fn has_expired(expiration: Expiration, stored_ms: i64, now: i64) -> bool {
 fn rules_of(bucket: &Node) -> Vec<Rule> {
     let stored = BucketSettings::of(bucket).lifecycle.unwrap_or_default().rules;
     let valid = stored.iter().filter_map(|rule| {
-        let (id, bucket) = (rule.id.as_deref().unwrap_or_default(), &bucket.name);
+        let id = rule.id.as_deref().unwrap_or_default();
+        let bucket = &bucket.name;
         let warn = |why: &StoreError| {
             log::warn!(
                 "the lifecycle rule {id:?} of the bucket {bucket:?} is not applied: {:?}",
@@ -106,7 +107,8 @@ fn rules_of(bucket: &Node) -> Vec<Rule> {
 
 /// Applies the rules of all buckets now, and then about every [`INTERVAL`].
 pub(crate) async fn run(session: Session) {
-    let (mut clock, mut read) = (ExpiryClock::default(), Instant::now());
+    let mut clock = ExpiryClock::default();
+    let mut read = Instant::now();
     let mut settled = Settled::new();
     loop {
         let last_change = session.client().last_change(session.store.root.as_str()).await;
@@ -163,7 +165,9 @@ async fn apply_rules_of(
 /// Deletes the objects and versions that have expired. Returns whether any deletion was attempted, not counting
 /// versions that object lock protects.
 async fn expire_listed(session: &Session, node: &Node, pass: &Pass, now: i64) -> Result<bool> {
-    let (rules, has_versions, mut any) = (&pass.rules, pass.has_versions, false);
+    let rules = &pass.rules;
+    let has_versions = pass.has_versions;
+    let mut any = false;
     for rule in rules {
         if let Some(expiration) = rule
             .expiration
@@ -257,7 +261,8 @@ async fn expire_objects(
     expiration: Expiration,
     now: i64,
 ) -> Result<bool> {
-    let (mut wanted, mut any) = (all_of(filter), false);
+    let mut wanted = all_of(filter);
+    let mut any = false;
     loop {
         let (found, next) = list::list(session, bucket, &wanted).await?;
         let old = found.into_iter().filter_map(|found| {
@@ -333,7 +338,8 @@ async fn expire_versions(
     filter: &Filter,
     mut has_expired: impl FnMut(&ObjectVersion, Option<&ObjectVersion>) -> bool,
 ) -> Result<bool> {
-    let (mut wanted, mut any) = (all_of(filter), false);
+    let mut wanted = all_of(filter);
+    let mut any = false;
     loop {
         let (found, next) = list::list_versions(session, bucket, &wanted).await?;
         let mut expired = Vec::new();

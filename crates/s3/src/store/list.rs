@@ -153,7 +153,9 @@ async fn pages<T, F: Future<Output = minfs_client::Result<(Vec<T>, Option<Positi
     wanted: &ListParameters,
     page: impl Fn(ListObjectsRequest) -> F,
 ) -> Result<(Vec<T>, Option<Position>)> {
-    let (mut found, mut after, begun) = (Vec::new(), wanted.after.clone(), Instant::now());
+    let mut found = Vec::new();
+    let mut after = wanted.after.clone();
+    let begun = Instant::now();
     loop {
         let missing = u32::try_from(wanted.limit).unwrap_or(0) - found.len() as u32;
         if missing == 0 {

@@ -53,12 +53,12 @@ pub(crate) async fn check_enabled(session: &Session, bucket: &str) -> Result<()>
     if !session.bucket(bucket).await?.has_object_lock {
         session.store.forget_bucket(bucket);
     }
-    match session.bucket(bucket).await?.has_object_lock {
-        true => Ok(()),
-        false => Err(StoreError::InvalidRequest(format!(
+    if !session.bucket(bucket).await?.has_object_lock {
+        return Err(StoreError::InvalidRequest(format!(
             "the bucket has no object lock: {bucket}"
-        ))),
+        )));
     }
+    Ok(())
 }
 
 /// Changes the retention or the legal hold of `version`.

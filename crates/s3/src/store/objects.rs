@@ -92,9 +92,8 @@ impl Object {
         if let Some(unlocked) = &self.unlocked {
             // Check the stored sizes against the file, because any user with write access can store arbitrary
             // attributes.
-            let (parts, sum) = (self.parts(), |sizes: Vec<u64>| {
-                sizes.into_iter().try_fold(0, u64::checked_add)
-            });
+            let parts = self.parts();
+            let sum = |sizes: Vec<u64>| sizes.into_iter().try_fold(0, u64::checked_add);
             let stored = parts.iter().copied().map(sealed::stored_size).collect();
             if (sum(parts), sum(stored)) != (Some(self.size()), Some(self.node.size)) {
                 let why = "the attributes of the encrypted object do not go with its content";
@@ -112,7 +111,8 @@ impl Object {
     /// This is needed when the attributes were lost, as happens when another program copies the file.
     async fn recognize(&mut self, key: &CustomerKey) -> Result<()> {
         let Some(opened) = &self.opened else { return Ok(()) };
-        let (mut prefixes, mut at) = (Vec::new(), 0);
+        let mut prefixes = Vec::new();
+        let mut at = 0;
         while at < self.node.size && prefixes.len() < MAX_PARTS as usize {
             let head = opened.read_at(at, sealed::HEAD as usize).await?;
             let Some(prefix) = Prefix::parse(&head) else {
@@ -124,10 +124,8 @@ impl Object {
         let Some(first) = prefixes.first().filter(|_| at == self.node.size) else {
             return Ok(());
         };
-        let (unlocked, parts) = (
-            Unlocked::of(key, first.id),
-            Vec::from_iter(prefixes.iter().map(|it| it.length)),
-        );
+        let unlocked = Unlocked::of(key, first.id);
+        let parts = Vec::from_iter(prefixes.iter().map(|it| it.length));
         match unlocked
             .decrypt(&parts, 0..1, |range| opened.stream(range))
             .next()
@@ -244,8 +242,9 @@ pub(crate) async fn open(files: &Files, path: &str, what: Find) -> Result<Opened
 /// Looks up a directory as a folder object. An implicit directory is not an object, so it counts as not found.
 async fn folder_at(files: &Files, path: &str) -> Result<(Node, Option<Opened>), Error> {
     let node = files.client().stat(path).await?;
-    match node.kind() == Kind::Directory && !node.extended.contains_key(IMPLICIT) {
-        true => Ok((node, None)),
-        false => Err(Error::NotFound(format!("not found: {path}"))),
+    if node.kind() == Kind::Directory && !node.extended.contains_key(IMPLICIT) {
+        Ok((node, None))
+    } else {
+        Err(Error::NotFound(format!("not found: {path}")))
     }
 }

@@ -21,7 +21,8 @@ pub(crate) async fn rename(
     there: Option<&Object>,
     renamed: Option<String>,
 ) -> Result<bool> {
-    let (client, mut path) = (session.client(), session.path(bucket, key));
+    let client = session.client();
+    let mut path = session.path(bucket, key);
     if client
         .stat_link(&source.path)
         .await

@@ -221,10 +221,8 @@ impl RawRule {
                 ..Filter::default()
             },
         };
-        let (abort, noncurrent) = (
-            self.abort_incomplete_multipart_upload.as_ref(),
-            self.noncurrent_version_expiration.as_ref(),
-        );
+        let abort = self.abort_incomplete_multipart_upload.as_ref();
+        let noncurrent = self.noncurrent_version_expiration.as_ref();
         if self.expiration.is_none() && abort.is_none() && noncurrent.is_none() {
             return Err(invalid("a lifecycle rule does nothing"));
         }
@@ -346,10 +344,8 @@ impl RawAnd {
             let size = size.map(u64::try_from).transpose();
             size.map_err(|_| invalid("a size in a Filter must not be negative"))
         };
-        let (larger_than, smaller_than) = (
-            size(self.object_size_greater_than)?,
-            size(self.object_size_less_than)?,
-        );
+        let larger_than = size(self.object_size_greater_than)?;
+        let smaller_than = size(self.object_size_less_than)?;
         if smaller_than.is_some_and(|limit| limit <= larger_than.unwrap_or(0)) {
             return Err(invalid(
                 "ObjectSizeLessThan must be more than 0 and than ObjectSizeGreaterThan",

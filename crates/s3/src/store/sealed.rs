@@ -206,10 +206,13 @@ impl Unlocked {
         range: Range<u64>,
         read: impl Fn(Range<u64>) -> Chunks,
     ) -> Chunks {
-        let (mut spans, mut plain, mut stored) = (VecDeque::new(), 0, 0);
+        let mut spans = VecDeque::new();
+        let mut plain = 0;
+        let mut stored = 0;
         // `head` is the stored offset of the first needed part. `rest` is the stored range from the first to the last
         // needed segment.
-        let (mut head, mut rest) = (0, 0..0);
+        let mut head = 0;
+        let mut rest = 0..0;
         for &length in parts {
             let wanted =
                 range.start.saturating_sub(plain).min(length)..range.end.saturating_sub(plain).min(length);
@@ -230,10 +233,12 @@ impl Unlocked {
             }
             (plain, stored) = (plain + length, stored + stored_size(length));
         }
-        let source = match spans.is_empty() {
-            true => return stream::empty().boxed(),
-            false if rest.start == head + HEAD => read(head..rest.end),
-            false => read(head..head + HEAD).chain(read(rest)).boxed(),
+        let source = if spans.is_empty() {
+            return stream::empty().boxed();
+        } else if rest.start == head + HEAD {
+            read(head..rest.end)
+        } else {
+            read(head..head + HEAD).chain(read(rest)).boxed()
         };
         let reader = Decrypting {
             unlocked: self.clone(),
@@ -279,7 +284,8 @@ fn not_authentic() -> TransferError {
 
 impl Decrypting {
     async fn take(&mut self, length: u64) -> Result<Vec<u8>, TransferError> {
-        let (length, mut taken) = (length as usize, Vec::with_capacity(length as usize));
+        let mut taken = Vec::with_capacity(length as usize);
+        let length = length as usize;
         while taken.len() < length {
             if self.left.is_empty() {
                 self.left = self.source.try_next().await?.ok_or_else(not_authentic)?;
@@ -313,7 +319,8 @@ impl Decrypting {
                     .ok_or_else(not_authentic)?
             }
         };
-        let (index, (plain, sealed)) = (segments.start, SEGMENTS.place_of(segments.start, length));
+        let index = segments.start;
+        let (plain, sealed) = SEGMENTS.place_of(segments.start, length);
         let mut segment = self.take(sealed.end - sealed.start).await?;
         message
             .open(index, index + 1 == SEGMENTS.count(length), &mut segment)
@@ -393,7 +400,8 @@ mod tests {
             changed[at] ^= 1;
             assert!(read(&unlocked, &changed, 0..size).await.is_none(), "{at}");
         }
-        let (mut swapped, mut foreign) = (parts.clone(), parts);
+        let mut swapped = parts.clone();
+        let mut foreign = parts;
         swapped.swap(1, 4);
         foreign[2] = parts_of(&Unlocked::new(&CustomerKey([1; 32])), &plain).remove(2);
         for parts in [swapped, foreign] {

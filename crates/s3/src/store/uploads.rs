@@ -117,12 +117,12 @@ fn no_such_upload(id: &str) -> StoreError {
 
 /// Validates a part number, and returns the name of that part's file.
 pub(crate) fn part_number(part: i32) -> Result<String> {
-    match (1..=MAX_PARTS).contains(&part) {
-        true => Ok(format!("{part:05}")),
-        false => Err(StoreError::InvalidArgument(format!(
+    if !(1..=MAX_PARTS).contains(&part) {
+        return Err(StoreError::InvalidArgument(format!(
             "a part has a number from 1 to {MAX_PARTS}, not {part}"
-        ))),
+        )));
     }
+    Ok(format!("{part:05}"))
 }
 
 /// Returns the paths at which the user has at least `right`. Returns `None` if the cluster does not know the user. Such
@@ -147,7 +147,8 @@ async fn granted(session: &Session, right: Right) -> Result<Option<Vec<String>>>
 /// Creates the id for a new upload. The id encodes the depth of the directory in which the upload is stored.
 async fn new_upload_id(session: &Session, bucket: &str, key: &str) -> Result<String> {
     let granted = granted(session, Right::Write).await?.unwrap_or_default();
-    let (top, path) = (session.bucket_path(bucket), session.path(bucket, key));
+    let top = session.bucket_path(bucket);
+    let path = session.path(bucket, key);
     let mut way = std::iter::once(top.as_str()).chain(session.directories(bucket, &path));
     Ok(
         match way.position(|directory| is_below_any(directory, &granted)) {
@@ -278,10 +279,8 @@ pub(crate) async fn put_part<C: UploadBody>(
     let sealing = unlocked
         .as_ref()
         .map(|unlocked| (unlocked, number.unsigned_abs()));
-    let (path, size) = (
-        format!("{directory}/{name}"),
-        write::stored_size(&content, sealing)?,
-    );
+    let path = format!("{directory}/{name}");
+    let size = write::stored_size(&content, sealing)?;
     let begun = match session.files.begin_sized(&path, size).await {
         Ok(begun) => begun,
         Err(Error::NotFound(_)) => {
@@ -313,7 +312,8 @@ pub(crate) async fn parts(
     path: &str,
     unlocked: Option<&Unlocked>,
 ) -> Result<BTreeMap<i32, Part>> {
-    let (mut pages, mut parts) = (session.client().pages(path, "")?, BTreeMap::new());
+    let mut pages = session.client().pages(path, "")?;
+    let mut parts = BTreeMap::new();
     while let Some(page) = pages.next().await? {
         parts.extend(page.into_iter().filter_map(|node| Part::of(node, unlocked)));
     }

@@ -83,7 +83,8 @@ pub(crate) async fn existing(
         (None, None) => Err(missing(session, bucket, key).await),
         (None, Some(id)) => {
             session.bucket_node(bucket).await?;
-            let (key, id) = (key.to_owned(), id.to_owned());
+            let key = key.to_owned();
+            let id = id.to_owned();
             Err(StoreError::NoSuchVersion { key, id })
         }
     }
@@ -109,12 +110,13 @@ async fn find_version(
             .files
             .with_client(session.client().at(Moment::of_version(stored)));
         let path = session.path(bucket, key);
-        let opened = match what != Find::Attributes && node.kind() == Kind::File && node.size > 0 {
-            true => match objects::open(&files, &path, what).await {
+        let opened = if what != Find::Attributes && node.kind() == Kind::File && node.size > 0 {
+            match objects::open(&files, &path, what).await {
                 Err(Error::NotFound(_)) => continue,
                 opened => Some(opened?),
-            },
-            false => None,
+            }
+        } else {
+            None
         };
         return Ok(Some(Object {
             attributes: Attributes::of(&node),

@@ -301,7 +301,8 @@ pub(crate) async fn receive<C: UploadBody>(
     let (written, size, md5) = match sealing.zip(content.size()) {
         None => {
             let written = session.files.write_stream(begun, &mut content).await?;
-            let (size, md5) = (written.size(), written.md5().to_owned());
+            let size = written.size();
+            let md5 = written.md5().to_owned();
             (written, size, md5)
         }
         Some(((unlocked, number), size)) => {

@@ -27,7 +27,8 @@ fn the_ca_of_a_secret_is_the_same_in_every_release() {
 
 #[test]
 fn a_public_certificate_gives_way_only_to_one_that_works() {
-    let (cluster, now) = (Cluster::new(), SystemTime::now());
+    let cluster = Cluster::new();
+    let now = SystemTime::now();
     let issue = |host: &str, valid| {
         let identity = identity(Role::Gateway, "s3");
         cluster

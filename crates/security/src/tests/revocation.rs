@@ -115,13 +115,12 @@ fn text(dir: &Path, name: &str) -> String {
 
 #[tokio::test]
 async fn each_ca_has_a_list_of_its_own_and_can_be_removed() {
-    let (old, new) = (Cluster::new(), Cluster::new());
+    let old = Cluster::new();
+    let new = Cluster::new();
     let ann = identity(Role::User, "ann");
     let [old_ann, old_bob] = ["ann", "bob"].map(|name| old.issue(Role::User, name));
-    let (new_ann, server_dir) = (
-        new.issue(Role::User, "ann"),
-        new.issue(Role::MetaServer, "meta-1"),
-    );
+    let new_ann = new.issue(Role::User, "ann");
+    let server_dir = new.issue(Role::MetaServer, "meta-1");
     let new_ca = text(&server_dir, "ca.pem");
     let both = new_ca.clone() + &text(&old_ann, "ca.pem");
     for dir in [&old_ann, &old_bob, &new_ann, &server_dir, &new.authority.dir] {
@@ -194,7 +193,8 @@ async fn cas_below_the_trusted_one_have_lists_and_are_revoked() {
 #[test]
 fn only_known_certificates_are_revoked_and_by_their_ca() {
     let cluster = Cluster::new();
-    let (ann, bob) = (identity(Role::User, "ann"), identity(Role::User, "bob"));
+    let ann = identity(Role::User, "ann");
+    let bob = identity(Role::User, "bob");
     let dir = cluster.issue(Role::User, "ann");
     for unknown in [&bob, &identity(Role::DataServer, "ann")] {
         let revoked = cluster.authority.revoke(unknown);
@@ -227,8 +227,10 @@ async fn files_count_whole_however_an_editor_saved_them() {
         },
     ];
     for save in saves {
-        let (ours, theirs) = (Cluster::new(), Cluster::new());
-        let (dir, other) = (&ours.authority.dir, &theirs.authority.dir);
+        let ours = Cluster::new();
+        let theirs = Cluster::new();
+        let dir = &ours.authority.dir;
+        let other = &theirs.authority.dir;
         let server_dir = ours.issue(Role::MetaServer, "meta-1");
         let [ann, bob, cy] = ["ann", "bob", "cy"].map(|name| {
             let own = ours.issue(Role::User, name);

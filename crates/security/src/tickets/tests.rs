@@ -134,7 +134,8 @@ fn limited(office: &TicketOffice) -> Vec<u8> {
 #[test]
 fn no_change_of_a_ticket_removes_or_raises_its_limit() {
     let office = office(1);
-    let (ticket, keys) = (limited(&office), keys_of(&office, "ds-2"));
+    let ticket = limited(&office);
+    let keys = keys_of(&office, "ds-2");
     assert_eq!(keys.check_write(&ticket, 7).unwrap(), Some(ONE_BYTE));
     assert!(keys.check(&ticket, Operation::Read, 7).is_ok());
     assert!(keys.check_write(&ticket, 8).is_err());
@@ -157,7 +158,8 @@ fn no_change_of_a_ticket_removes_or_raises_its_limit() {
 #[test]
 fn a_limited_ticket_is_renewable_and_a_servers_ticket_has_no_limit() {
     let office = office(1);
-    let (ticket, now) = (limited(&office), office.period().unwrap());
+    let ticket = limited(&office);
+    let now = office.period().unwrap();
     let both = [Operation::Read, Operation::Write];
     assert_eq!(office.recognize(&ticket, 7, ["ds-1"]), Some(both.to_vec()));
     let unlimited = ticket_of(&office, &both, 7, now);

@@ -104,13 +104,13 @@ impl Shared {
                     .to_owned(),
             });
         }
-        match new.identity == old.identity {
-            true => Ok(new),
-            false => Err(TlsError::Invalid {
+        if new.identity != old.identity {
+            return Err(TlsError::Invalid {
                 path: self.dir.join(CERTIFICATE),
                 what: "has another owner now: restart this program to change who it is".to_owned(),
-            }),
+            });
         }
+        Ok(new)
     }
 }
 

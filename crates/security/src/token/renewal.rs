@@ -33,7 +33,8 @@ impl TokenFile {
 
     pub(super) fn latest(self: &Arc<Self>) -> String {
         self.following.call_once(|| {
-            let (file, thread) = (Arc::downgrade(self), std::thread::Builder::new());
+            let file = Arc::downgrade(self);
+            let thread = std::thread::Builder::new();
             if let Err(error) = thread.name("token".to_owned()).spawn(move || follow(&file)) {
                 log::warn!("{} is not read again: {error}", self.path.display());
             }
@@ -44,7 +45,8 @@ impl TokenFile {
     fn read_again(&self) -> Result<(), String> {
         // A partly written file fails to parse, because the HMAC is at the end of a token.
         let token = Token::read(self.path.clone()).map_err(|error| error.to_string())?;
-        let (path, text) = (self.path.display(), token.to_string());
+        let path = self.path.display();
+        let text = token.to_string();
         // The user must stay the same, because data that was cached for one user must not be shown to another.
         if token.user != self.user {
             return Err(format!(
@@ -94,7 +96,9 @@ mod tests {
     #[test]
     fn only_a_whole_token_of_the_same_user_and_limits_replaces_the_old_one() {
         let of = |user: &str, key: &str| Token::new(user, key, "secret").to_string();
-        let (old, new, other) = (of("anna", "K1"), of("anna", "K2"), of("bert", "K3"));
+        let old = of("anna", "K1");
+        let new = of("anna", "K2");
+        let other = of("bert", "K3");
         let path = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&path, &old).unwrap();
         let token = Token::from_file(path.path()).unwrap();

@@ -232,17 +232,16 @@ pub(super) fn mount_op_to_proto(op: &MountOp) -> P {
 }
 
 fn mode_of(lock: &Lock) -> v1::LockMode {
-    match lock.is_exclusive {
-        true => v1::LockMode::Exclusive,
-        false => v1::LockMode::Shared,
+    if lock.is_exclusive {
+        v1::LockMode::Exclusive
+    } else {
+        v1::LockMode::Shared
     }
 }
 
 pub(super) fn set_inode_from_proto(set: v1::SetInode) -> Result<MountOp, DecodeError> {
-    let (file, attributes) = (
-        handle_from_proto(set.file)?,
-        attributes_from_proto(set.attributes)?,
-    );
+    let file = handle_from_proto(set.file)?;
+    let attributes = attributes_from_proto(set.attributes)?;
     if attributes.mtime_ms.is_some() {
         return Err(invalid(format!("set `mtime`, not `mtime_ms`: {}", file.target)));
     }
@@ -404,7 +403,9 @@ fn range_from_proto(range: v1::WriteRange) -> Result<WriteRange, DecodeError> {
             (Source::Content(content), 0, length)
         }
         S::Staged(staged) => {
-            let (first, offset, length) = (BlockId(staged.first_block), staged.offset, staged.length);
+            let first = BlockId(staged.first_block);
+            let offset = staged.offset;
+            let length = staged.length;
             let source = Source::Staged {
                 first,
                 offset,
@@ -414,7 +415,8 @@ fn range_from_proto(range: v1::WriteRange) -> Result<WriteRange, DecodeError> {
         }
         S::Zeros(length) => (Source::Zeros(length), 0, length),
         S::Shared(shared) => {
-            let (offset, length) = (shared.offset, shared.length);
+            let offset = shared.offset;
+            let length = shared.length;
             let source = Source::Shared {
                 file: handle_from_proto(shared.file)?,
                 at: moment_from_proto(shared.at),

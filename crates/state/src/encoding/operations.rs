@@ -652,9 +652,10 @@ pub(super) fn target_to_proto(target: &Target) -> Option<v1::Target> {
 /// Fails if the target is missing or its path is invalid.
 pub fn target_from_proto(target: Option<v1::Target>) -> Result<Target, DecodeError> {
     let v1::Target { directory, path } = required(target, "a target is missing")?;
-    let path = match path.starts_with('/') {
-        true => CleanPath::parse(&path),
-        false => CleanPath::parse(&format!("/{path}")),
+    let path = if path.starts_with('/') {
+        CleanPath::parse(&path)
+    } else {
+        CleanPath::parse(&format!("/{path}"))
     };
     Ok(Target {
         directory: match directory {

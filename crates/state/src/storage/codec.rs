@@ -317,9 +317,10 @@ pub fn decode_run(key: &[u8], bytes: &[u8]) -> Result<UsedRun, StorageError> {
         servers: record.servers,
     };
     Ok(UsedRun {
-        run: match run.servers.is_empty() {
-            true => extents::patched_run(&run)?,
-            false => self::run("block run", Some(run))?,
+        run: if run.servers.is_empty() {
+            extents::patched_run(&run)?
+        } else {
+            self::run("block run", Some(run))?
         },
         write: match record.open {
             None => WriteState::Written {

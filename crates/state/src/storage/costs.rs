@@ -38,7 +38,8 @@ impl ApplyCosts {
         commands: &[Command],
         mut apply: impl FnMut(&Command) -> Result<T, E>,
     ) -> Result<Vec<T>, E> {
-        let (mut outcomes, mut began) = (Vec::with_capacity(commands.len()), cpu_time());
+        let mut outcomes = Vec::with_capacity(commands.len());
+        let mut began = cpu_time();
         for own in commands.chunk_by(|a, b| a.caller.tenant() == b.caller.tenant()) {
             for command in own {
                 outcomes.push(apply(command)?);

@@ -133,9 +133,10 @@ fn names(dir: &Path) -> Vec<String> {
 /// Creates an empty state. Its files are in memory if the system has `/dev/shm`.
 fn empty() -> (TempDir, Storage) {
     let memory = Path::new("/dev/shm");
-    let dir = match memory.is_dir() {
-        true => TempDir::new_in(memory),
-        false => TempDir::new(),
+    let dir = if memory.is_dir() {
+        TempDir::new_in(memory)
+    } else {
+        TempDir::new()
     };
     let dir = dir.expect("cannot create a directory");
     let options = storage_options(dir.path(), 16 << 20);

@@ -99,10 +99,8 @@ impl Generation {
     /// the pages without copying them.
     pub(super) fn preload(&self) {
         let read = || {
-            let (data, null) = (
-                File::open(self.data_file())?,
-                File::options().write(true).open("/dev/null")?,
-            );
+            let data = File::open(self.data_file())?;
+            let null = File::options().write(true).open("/dev/null")?;
             while rustix::fs::sendfile(&null, &data, None, 1 << 30)? > 0 {}
             io::Result::Ok(())
         };

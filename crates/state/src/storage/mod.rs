@@ -153,9 +153,12 @@ impl Storage {
     ) -> Result<(Self, Option<UnverifiedState>), StorageError> {
         let snapshots = snapshot::SnapshotStore::open(&options.dir.join("raft").join("snapshots"))?;
         let verify = if options.verify { verify } else { VerifyWhen::Never };
-        let verify_snapshot = || match options.verify {
-            true => snapshots.verify_current(),
-            false => Ok(()),
+        let verify_snapshot = || {
+            if options.verify {
+                snapshots.verify_current()
+            } else {
+                Ok(())
+            }
         };
         let OpenedState {
             dir,
@@ -260,7 +263,8 @@ impl Storage {
             );
         }
         let changes = txn.take_changes();
-        let (format, recalled) = (txn.format(), std::mem::take(&mut txn.recalled));
+        let format = txn.format();
+        let recalled = std::mem::take(&mut txn.recalled);
         let blocks = std::mem::take(&mut txn.changed_blocks);
         self.may_have_corrections
             .store(!txn.counters()?.corrections.all().is_empty(), Ordering::SeqCst);

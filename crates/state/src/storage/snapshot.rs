@@ -64,12 +64,12 @@ impl SnapshotFile {
             StorageError::Damaged { what, .. } => damaged(what),
             other => other,
         })?;
-        match found == expected {
-            true => Ok(()),
-            false => Err(damaged(format!(
+        if found != expected {
+            return Err(damaged(format!(
                 "its state hash is {found} instead of {expected}"
-            ))),
+            )));
         }
+        Ok(())
     }
 }
 
@@ -166,9 +166,10 @@ impl SnapshotStore {
                 continue;
             }
             let path = self.dir.join(name);
-            match path.is_dir() {
-                true => remove_dir_if_exists(&path)?,
-                false => fs::remove_file(&path).map_err(StorageError::io(&path))?,
+            if path.is_dir() {
+                remove_dir_if_exists(&path)?;
+            } else {
+                fs::remove_file(&path).map_err(StorageError::io(&path))?;
             }
         }
         Ok(())
@@ -181,10 +182,8 @@ impl SnapshotStore {
         // The names sort by age. The number distinguishes two snapshots of the same index.
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let name = format!("snapshot-{:020}-{:020}-{number:020}", last.index, leader.term);
-        let (path, meta_path) = (
-            self.dir.join(format!("{name}.mdb")),
-            self.dir.join(format!("{name}.meta")),
-        );
+        let path = self.dir.join(format!("{name}.mdb"));
+        let meta_path = self.dir.join(format!("{name}.meta"));
         fs::rename(data, &path).map_err(StorageError::io(&path))?;
         durable::sync_dir(&self.dir)?;
         if let Err(error) = durable::replace_file(&meta_path, &encode_meta(&meta)) {
@@ -277,14 +276,14 @@ impl BuildSnapshot {
         self.generation.copy_to(data)?;
         let (progress, scan) = scan_copy(data)?;
         let recorded = scan.recorded.unwrap_or_default();
-        match scan.computed == recorded {
-            true => Ok((progress, recorded)),
-            false => Err(StorageError::hash_mismatch(
+        if scan.computed != recorded {
+            return Err(StorageError::hash_mismatch(
                 &self.generation.data_file(),
                 recorded,
                 scan.computed,
-            )),
+            ));
         }
+        Ok((progress, recorded))
     }
 }
 

@@ -392,9 +392,10 @@ impl StateDir {
 
     /// Records the state's format in the file `STATE`, so that a release that cannot read this format refuses to start.
     pub(super) fn set_format(&mut self, format: u32) -> Result<(), StorageError> {
-        match self.state.format == format {
-            true => Ok(()),
-            false => self.switch_to(self.state.generation, format),
+        if self.state.format == format {
+            Ok(())
+        } else {
+            self.switch_to(self.state.generation, format)
         }
     }
 
@@ -403,11 +404,9 @@ impl StateDir {
     /// database.
     pub(super) fn set_format_soon(&mut self, format: u32) {
         if std::mem::replace(&mut self.state.format, format) != format {
-            let (path, text, earlier) = (
-                self.dir.join("STATE"),
-                self.state.text(),
-                std::mem::take(&mut self.writer),
-            );
+            let path = self.dir.join("STATE");
+            let text = self.state.text();
+            let earlier = std::mem::take(&mut self.writer);
             self.writer = Writer(Some(thread::spawn(move || {
                 drop(earlier);
                 if let Err(error) = durable::replace_file(&path, text.as_bytes()) {

@@ -376,7 +376,8 @@ impl Orders {
                 is_relocation: repair.is_relocation,
             };
             self.copying.insert((repair.to, repair.block), copying);
-            let (shard, to) = (repair.block, live[&repair.to].addr.clone());
+            let shard = repair.block;
+            let to = live[&repair.to].addr.clone();
             DataServerCommand::Deliver { shard, to }
         };
         self.waiting.extract_if(.., is_delivered).map(deliver).collect()
@@ -384,7 +385,8 @@ impl Orders {
 
     /// Takes the copies that `server` can start within the limits from the queue, and marks them as in progress.
     fn copies_to(&mut self, server: ServerId, live: &LiveServers, now: Instant) -> Vec<DataServerCommand> {
-        let (mut to, mut from) = (Load::default(), Load::default());
+        let mut to = Load::default();
+        let mut from = Load::default();
         let mut room = self.max_copying;
         for ((target, _), copying) in &self.copying {
             to.add(*target, copying.bytes);
@@ -396,9 +398,11 @@ impl Orders {
         }
         // Count a block that exceeds the limits as exactly the limit. Otherwise it would never be copied.
         let most = MAX_BYTES_PER_SERVER.min(self.max_copying);
-        let (mut copies, mut of_others) = (Vec::new(), 0);
-        let (copying, relocations, conversions) =
-            (&mut self.copying, &mut self.relocations, &mut self.conversions);
+        let mut copies = Vec::new();
+        let mut of_others = 0;
+        let copying = &mut self.copying;
+        let relocations = &mut self.relocations;
+        let conversions = &mut self.conversions;
         self.waiting.retain(|repair| {
             let Repair {
                 block,

@@ -108,7 +108,8 @@ impl Rewrites {
         };
         let attempts = self.attempts.entry(file.inode).or_insert(none);
         if attempts.version != file.since {
-            let (due, busy_until) = (attempts.busy_until, attempts.busy_until);
+            let due = attempts.busy_until;
+            let busy_until = attempts.busy_until;
             *attempts = Attempts {
                 due,
                 busy_until,
@@ -137,7 +138,9 @@ impl Rewrites {
         {
             return Ok(None);
         }
-        let (mut work, mut first, mut path) = (0, None, None);
+        let mut work = 0;
+        let mut first = None;
+        let mut path = None;
         while work < SEARCHED && path.is_none() {
             let next = match state.next_rewrite(&place)? {
                 None => state.next_rewrite(&start())?,
@@ -221,7 +224,10 @@ fn is_worth_rewriting(
     }
     pieces.sort_unstable_by_key(|piece| piece.first);
     // Count each block run only once, even if the file uses it several times.
-    let (mut next, mut runs, mut bytes, mut replicas) = (0, 0, 0u64, 1);
+    let mut next = 0;
+    let mut runs = 0;
+    let mut bytes = 0u64;
+    let mut replicas = 1;
     for piece in pieces {
         next = next.max(piece.first.0);
         while next < piece.blocks().end {

@@ -430,7 +430,8 @@ enum Step {
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let (block, server) = (0..12u64, 1..6u32);
+    let block = 0..12u64;
+    let server = 1..6u32;
     let removals = prop::collection::vec((server.clone(), block.clone()), 0..12);
     let repairs = prop::collection::vec((block.clone(), server.clone()), 0..30);
     let step = prop_oneof![

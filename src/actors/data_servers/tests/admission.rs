@@ -235,7 +235,8 @@ async fn a_blank_directory_registers_nothing_and_takes_no_known_place_without_an
     harness.becomes(1, Role::Leader).await;
     assert_eq!(harness.receive(blank("new:1", 7)).await, Ok(vec![]));
     // One blank directory has the DataServer's configured id. The other has a new random id.
-    let (same_id, new_id) = (blank("host-1:8001", 1), blank("host-2:8002", 8));
+    let same_id = blank("host-1:8001", 1);
+    let new_id = blank("host-2:8002", 8);
     for (beat, known) in [(&same_id, "ds-1"), (&new_id, "ds-2")] {
         let why = refused(harness.receive(beat.clone()).await);
         assert!(

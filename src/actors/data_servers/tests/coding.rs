@@ -154,10 +154,8 @@ impl World {
                 },
             };
             let eligible = Vec::from_iter(self.servers.keys().map(|server| (*server, place(*server))));
-            let (domains, start) = (
-                spread(eligible.iter().map(|(_, place)| *place)),
-                self.dice.random_range(0..7),
-            );
+            let domains = spread(eligible.iter().map(|(_, place)| *place));
+            let start = self.dice.random_range(0..7);
             plan = plan_shards(&eligible, domains, scheme, &plan, BLOCKS * SIZE, start).unwrap();
         }
         let Some(Outcome::Allocated { inode, blocks }) =
@@ -165,7 +163,9 @@ impl World {
         else {
             panic!("no blocks");
         };
-        let (mut stored, mut late, mut is_acknowledged) = (Vec::new(), Vec::new(), true);
+        let mut stored = Vec::new();
+        let mut late = Vec::new();
+        let mut is_acknowledged = true;
         for block in blocks.blocks() {
             let mut all = Vec::from_iter(
                 blocks
@@ -280,7 +280,8 @@ impl World {
 
     fn replica_map(&self) -> ReplicaMap {
         let reported = |&server: &ServerId| {
-            let (reported, mut it) = (self.view.reported(server), holds(server.0, &[], &[]));
+            let reported = self.view.reported(server);
+            let mut it = holds(server.0, &[], &[]);
             it.reported_ms = reported.map(|(_, at_ms)| match self.bug {
                 Some(Bug::AwaitsUnwritten) => self.written_ms(),
                 _ => at_ms,
@@ -337,7 +338,8 @@ impl World {
             ..BlockChanges::default()
         };
         (self.now, self.now_ms) = (self.now + Duration::from_secs(1), self.now_ms + 1000);
-        let (report, space) = (Report::Changes(1, changes), Space::default());
+        let report = Report::Changes(1, changes);
+        let space = Space::default();
         let heartbeat = Heartbeat {
             at: self.now,
             at_ms: self.now_ms,
@@ -410,7 +412,8 @@ impl World {
     }
 
     fn plan(&mut self) {
-        let (map, state) = (self.replica_map(), self.state.reader());
+        let map = self.replica_map();
+        let state = self.state.reader();
         let policy = Policy {
             erasure: self.wanted(),
             replication: 0,
@@ -459,16 +462,15 @@ impl World {
             .chain(plan.conversions.into_values().flatten());
         let repairs = copies.map(repair_of);
         let surplus = plan.surplus.iter().filter(|_| !is_void);
-        let (surplus, live) = (
-            Vec::from_iter(surplus.map(|&Replica { server, block }| Removal { server, block })),
-            self.live(),
-        );
+        let surplus = Vec::from_iter(surplus.map(|&Replica { server, block }| Removal { server, block }));
+        let live = self.live();
         self.view.orders.await_keepers(&surplus, &plan.keepers, self.now);
         self.view
             .orders
             .repair(repairs.collect(), surplus, &live, self.now);
         for moved in plan.moves.into_iter().filter(|_| commits) {
-            let (block, to) = (moved.block, moved.to);
+            let block = moved.block;
+            let to = moved.to;
             self.apply(match moved.from {
                 Some(from) => UpkeepOp::MoveReplica { block, from, to },
                 None => UpkeepOp::AddReplica { block, to },

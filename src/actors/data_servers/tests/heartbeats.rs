@@ -24,7 +24,8 @@ async fn only_the_leader_takes_heartbeats() {
 
 #[actix::test]
 async fn a_new_dataserver_is_registered_once_and_reported() {
-    let (mut harness, before) = (Harness::new(), own_ms());
+    let mut harness = Harness::new();
+    let before = own_ms();
     harness.becomes(1, Role::Leader).await;
     assert_eq!(harness.receive(heartbeat(1, vec![9, 7, 8])).await, Ok(vec![]));
     let proposal = harness.raft.next().await;

@@ -78,7 +78,9 @@ impl Harness {
         let state = TestState::empty();
         let log = state.clone();
         let raft = Probe::slow(move |proposal: &Propose| {
-            let (log, gate, op) = (log.clone(), gate.clone(), proposal.op.clone());
+            let log = log.clone();
+            let gate = gate.clone();
+            let op = proposal.op.clone();
             async move {
                 if let Some(gate) = gate {
                     gate.acquire().await.unwrap().forget();

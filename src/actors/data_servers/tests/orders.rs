@@ -307,7 +307,8 @@ async fn a_copy_that_cannot_arrive_is_ordered_again_at_once() {
             assert_eq!(harness.orders_for(2, &[]).await, [copy(7)]);
             harness.fsck(1, &[7], vec![]).await;
             assert_eq!(harness.counts().await, (1, 0, 0));
-            let (id, connection) = (format!("ds-{n}"), None);
+            let id = format!("ds-{n}");
+            let connection = None;
             let restarted = HeartbeatReceived {
                 connection: 77,
                 ..heartbeat(n, blocks.clone())

@@ -140,9 +140,9 @@ fn new_view() -> LeaderView {
 
 macro_rules! ensure {
     ($holds:expr, $($why:tt)*) => {
-        match $holds {
-            true => (),
-            false => return Err(format!($($why)*)),
+        let holds: bool = $holds;
+        if !holds {
+            return Err(format!($($why)*));
         }
     };
 }
@@ -210,10 +210,8 @@ impl World {
                 .apply(UpkeepOp::ReleaseGarbage { runs }.into())
                 .unwrap();
         }
-        let (path, blocks) = (
-            format!("/{}", self.dice.random::<u64>()),
-            self.dice.random_range(1..5),
-        );
+        let path = format!("/{}", self.dice.random::<u64>());
+        let blocks = self.dice.random_range(1..5);
         let (inode, run) = self.allocate(&path, blocks);
         for block in run.blocks() {
             run.placed(block)
@@ -359,11 +357,11 @@ impl World {
 
     /// Returns whether no region is outdated.
     fn fsck(&mut self) -> Result<bool, String> {
-        let (map, state, none) = (self.replica_map(), self.state.reader(), Relocations::new());
-        let (records, count) = (
-            self.changed_records(self.ledger.seen_records()),
-            &mut self.records,
-        );
+        let map = self.replica_map();
+        let state = self.state.reader();
+        let none = Relocations::new();
+        let records = self.changed_records(self.ledger.seen_records());
+        let count = &mut self.records;
         let read = &mut |blocks, bounds| {
             let slice = state.read(|view| read_runs(view, blocks, bounds));
             slice.inspect(|slice| *count += 1 + slice.parts.len())
@@ -383,7 +381,9 @@ impl World {
             ensure!(slice.next.is_none() && plan == all, "{plan:?} is not {all:?}");
         }
         for moved in std::mem::take(&mut plan.moves) {
-            let (block, from, to) = (moved.block, moved.from.unwrap(), moved.to);
+            let block = moved.block;
+            let from = moved.from.unwrap();
+            let to = moved.to;
             self.state
                 .apply(UpkeepOp::MoveReplica { block, from, to }.into())
                 .unwrap();
@@ -396,14 +396,16 @@ impl World {
         let Some((plan, is_void)) = self.planned.take() else {
             return;
         };
-        let (surplus, live) = (removals(&plan.surplus, !is_void), self.live());
+        let surplus = removals(&plan.surplus, !is_void);
+        let live = self.live();
         self.view.orders.await_keepers(&surplus, &plan.keepers, self.now);
         let repairs = plan.copies.into_iter().map(repair_of).collect();
         self.view.orders.repair(repairs, surplus, &live, self.now);
     }
 
     fn gc(&mut self) -> Result<GcPlan, String> {
-        let (map, state) = (self.replica_map(), self.state.reader());
+        let map = self.replica_map();
+        let state = self.state.reader();
         let next_block = state.read(|view| view.counters()).unwrap().next_block;
         let now = Now {
             instant: self.now,
@@ -498,7 +500,8 @@ impl World {
         self.now_ms += 60_000;
         for _ in 0..200 {
             (1..=SERVERS).try_for_each(|server| self.beat(ServerId(server)))?;
-            let (is_current, garbage) = (self.fsck()?, self.gc()?);
+            let is_current = self.fsck()?;
+            let garbage = self.gc()?;
             let counts = self.planned.as_ref().unwrap().0.counts;
             let is_done = counts.under_replicated + counts.over_replicated + counts.unreported == 0;
             self.give_orders();

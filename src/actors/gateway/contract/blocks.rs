@@ -169,12 +169,11 @@ async fn existing_blocks(
     let replica_map = reports
         .map(|reports| ReplicaMap::from(&reports))
         .unwrap_or_default();
-    let (wanted, reader) = (path.clone(), call.reader(&backend.clock));
-    let (office, old_port, empty) = (
-        backend.settings.tickets.clone(),
-        old_port(backend, call),
-        backend.answer(call),
-    );
+    let wanted = path.clone();
+    let reader = call.reader(&backend.clock);
+    let office = backend.settings.tickets.clone();
+    let old_port = old_port(backend, call);
+    let empty = backend.answer(call);
     let found = backend.scanner.scan(call, move |view| {
         let look = reader.look(view)?;
         let locator = Locator::with_reports(view, &replica_map).with_tickets(&office, &[Operation::Read]);
@@ -263,9 +262,11 @@ async fn allocated(backend: &Backend, call: &Call, outcome: Outcome, size: u64) 
     let Outcome::Allocated { inode, blocks } = outcome else {
         return Err(Failure::reused_request_id(&outcome));
     };
-    let (old_port, empty) = (old_port(backend, call), backend.answer(call));
+    let old_port = old_port(backend, call);
+    let empty = backend.answer(call);
     let list = move |view: &StateView<'_>, locator: Locator<'_, '_>, run: &BlockRun| {
-        let (mut locator, mut answer) = (locator.for_old_port(old_port.as_deref()), empty.sibling());
+        let mut locator = locator.for_old_port(old_port.as_deref());
+        let mut answer = empty.sibling();
         expect_blocks(view, &answer, std::iter::once(0..run.count), u64::MAX)?;
         for block in run.blocks() {
             answer.push(BLOCK_LOCATIONS, &locator.allocated(run, block)?)?;

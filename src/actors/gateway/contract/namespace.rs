@@ -77,11 +77,9 @@ pub(super) async fn stat(
 ) -> Result<Encoded, Failure> {
     let path = CleanPath::parse(&request.path)?;
     backend.neighbours.raft_node.await_read(call).await?;
-    let (reader, old_port, empty) = (
-        call.reader(&backend.clock),
-        old_port(backend, call),
-        backend.answer(call),
-    );
+    let reader = call.reader(&backend.clock);
+    let old_port = old_port(backend, call);
+    let empty = backend.answer(call);
     let scan = backend.scanner.scan(call, move |view| {
         let locator = Locator::new(view).for_old_port(old_port.as_deref());
         stat_with_replicas(view, &reader.look(view)?, &path, locator, empty.sibling())
@@ -98,7 +96,8 @@ pub(super) async fn list(
 ) -> Result<Encoded, Failure> {
     let path = CleanPath::parse(&request.path)?;
     backend.neighbours.raft_node.await_read(call).await?;
-    let (reader, empty) = (call.reader(&backend.clock), backend.answer(call));
+    let reader = call.reader(&backend.clock);
+    let empty = backend.answer(call);
     let scan = backend.scanner.scan(call, move |view| {
         children(view, &reader.look(view)?, &path, empty.sibling())
     });
@@ -136,7 +135,8 @@ fn stat_with_replicas(
     ))?;
     locator.each_block(&entry, &mut info, |info, _, block| {
         for ds_node in block.locations {
-            let (id, path) = (block.block_id.to_string(), format!("{}.dat", block.block_id));
+            let id = block.block_id.to_string();
+            let path = format!("{}.dat", block.block_id);
             info.push(REPLICA_DATA, &ReplicaData { id, ds_node, path })?;
         }
         Ok(())

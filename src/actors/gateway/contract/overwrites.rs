@@ -38,8 +38,11 @@ pub(super) async fn check(backend: &Backend, call: &Call, op: &ClientOp) -> Resu
     else {
         return Ok(());
     };
-    let (reader, id, written) = (call.reader(&backend.clock), call.request_id()?, (*inode, *size));
-    let (file, md5) = (target.clone(), checksums.md5.clone());
+    let reader = call.reader(&backend.clock);
+    let id = call.request_id()?;
+    let written = (*inode, *size);
+    let file = target.clone();
+    let md5 = checksums.md5.clone();
     let scan = move |view: &StateView<'_>| {
         // Let a retried request through, so that it gets its original answer.
         if let Some(id) = &id
@@ -59,10 +62,10 @@ pub(super) async fn check(backend: &Backend, call: &Call, op: &ClientOp) -> Resu
         return Ok(());
     }
     backend.neighbours.raft_node.await_confirmed(call, true).await?;
-    match backend.scanner.scan(call, scan).await? {
-        true => Err(Refusal::from(refusals::overwritten_in_place(target)).into()),
-        false => Ok(()),
+    if backend.scanner.scan(call, scan).await? {
+        return Err(Refusal::from(refusals::overwritten_in_place(target)).into());
     }
+    Ok(())
 }
 
 /// Returns whether the file would keep its bytes but get a different MD5. All other errors are detected when the

@@ -73,11 +73,9 @@ pub(super) async fn info(
     }
     backend.neighbours.raft_node.await_read(call).await?;
     let replica_map = ReplicaMap::from(&backend.neighbours.registry.reports(call).await?);
-    let (reader, old_port, answer) = (
-        call.reader(&backend.clock),
-        old_port(backend, call),
-        backend.answer(call),
-    );
+    let reader = call.reader(&backend.clock);
+    let old_port = old_port(backend, call);
+    let answer = backend.answer(call);
     let scan = backend.scanner.scan_large(call, move |view| {
         let look = reader.look(view)?;
         let inspector = Inspector {
@@ -117,7 +115,8 @@ impl Inspector<'_, '_> {
             entry.pieces().iter().map(|piece| piece.blocks()),
             u64::MAX,
         )?;
-        let (mut totals, file) = (GetReplicationInfoResponse::default(), self.file(path, &entry)?);
+        let mut totals = GetReplicationInfoResponse::default();
+        let file = self.file(path, &entry)?;
         count(&mut totals, &file);
         self.describe(&file, &entry, usize::MAX)?;
         self.answer.merge(&totals)?;
@@ -126,7 +125,8 @@ impl Inspector<'_, '_> {
 
     /// Builds the answer for all files. It counts every file, and describes as many as fit.
     fn all(mut self) -> Result<Encoded, ScanError> {
-        let (mut totals, mut described) = (GetReplicationInfoResponse::default(), Ok(()));
+        let mut totals = GetReplicationInfoResponse::default();
+        let mut described = Ok(());
         let view = self.view;
         view.for_each_file(InodeId::ROOT, &CleanPath::root(), &mut |path, entry| {
             let file = self.file(path, entry)?;
@@ -145,7 +145,9 @@ impl Inspector<'_, '_> {
 
     /// Returns the replication status of a file, without the list of its blocks.
     fn file(&self, path: &CleanPath, entry: &Entry) -> Result<ReplicationStatus, StorageError> {
-        let (mut worst, mut least, mut widest) = (Health::Healthy, None, 0);
+        let mut worst = Health::Healthy;
+        let mut least = None;
+        let mut widest = 0;
         let expected_replicas = judge_file(self.view, self.replica_map, entry, |block, _, _| {
             worst = worst.max(block.health);
             least = Some(

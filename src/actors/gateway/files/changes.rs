@@ -210,9 +210,10 @@ fn check_op(op: &ClientOp, max_file_size: u64) -> Result<(), Failure> {
             ..
         } => {
             check_size(content.len() as u64, max_file_size, target)?;
-            match Some(crc32c::crc32c(content)) == checksums.crc32c {
-                true => Ok(()),
-                false => refused(format!("the content differs from its CRC-32C: {target}")),
+            if Some(crc32c::crc32c(content)) == checksums.crc32c {
+                Ok(())
+            } else {
+                refused(format!("the content differs from its CRC-32C: {target}"))
             }
         }
         ClientOp::Stage {
@@ -248,10 +249,8 @@ async fn propose(backend: &Backend, call: &Call, op: Op) -> Result<Outcome, Fail
             ClientOp::Allocate { .. } | ClientOp::Put { .. } | ClientOp::Stage { .. }
         )
     });
-    let (id, digest) = (
-        call.request_id()?.filter(|_| allocates),
-        digest_by(&call.requester.subject, &op),
-    );
+    let id = call.request_id()?.filter(|_| allocates);
+    let digest = digest_by(&call.requester.subject, &op);
     let refused = match (backend.propose(call, op).await, id) {
         (Err(Failure::Propose(ProposeError::Refused(refusal))), Some(id)) => (refusal, id),
         (answer, _) => return answer,
@@ -313,9 +312,10 @@ async fn result_of(backend: &Backend, call: &Call, outcome: Outcome, size: Size)
             let located = located.into_iter().map(|(mut located, shards)| {
                 // Clients fill a block up to the size in this answer, so that size must not exceed what the ticket
                 // allows.
-                let room = match located.ticket.is_empty() && !size.is_exact {
-                    true => blocks.block_size,
-                    false => allocated_bytes(&blocks, size.bytes, BlockId(located.block_id)),
+                let room = if located.ticket.is_empty() && !size.is_exact {
+                    blocks.block_size
+                } else {
+                    allocated_bytes(&blocks, size.bytes, BlockId(located.block_id))
                 };
                 // List no locations for an erasure-coded block, so that the client sends its DataServers only shards,
                 // and never a whole replica.

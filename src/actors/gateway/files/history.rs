@@ -59,7 +59,8 @@ pub(super) async fn history(
     call: &Call,
     request: v1::HistoryRequest,
 ) -> Result<BoxStream<v1::HistoryPage>, Failure> {
-    let (target, newest) = (target_from_proto(request.target)?, request.newest);
+    let target = target_from_proto(request.target)?;
+    let newest = request.newest;
     if request.deleted && newest != 0 {
         return Err(Refusal::invalid_argument("`newest` cannot be combined with `deleted`").into());
     }
@@ -78,7 +79,8 @@ pub(super) async fn history(
         return Ok(pages(backend.clone(), call, String::new(), read));
     }
     let find = move |view: &StateView<'_>| {
-        let (look, target) = (asked.0.look(view)?, &asked.1);
+        let look = asked.0.look(view)?;
+        let target = &asked.1;
         let at = last_moment(view, target.directory)?;
         let place = match at {
             Stamp::PRESENT => {
@@ -117,7 +119,8 @@ fn end_of_older(view: &StateView<'_>, place: &Dentry, newest: u32) -> Result<Sta
     if newest == 0 {
         return Ok(Stamp::default());
     }
-    let (mut left, mut until) = (newest - u32::from(place.entry.is_some()), Stamp::PRESENT);
+    let mut left = newest - u32::from(place.entry.is_some());
+    let mut until = Stamp::PRESENT;
     while let Some(past) = view.past_before(place.directory, &place.name, until)? {
         if left == 0 {
             return Ok(past.until);
@@ -137,7 +140,9 @@ fn versions(
     mut after: Stamp,
     size: usize,
 ) -> Result<(v1::HistoryPage, Option<Stamp>), ScanError> {
-    let (mut versions, mut seen, mut bytes) = (Vec::new(), 0, 0);
+    let mut versions = Vec::new();
+    let mut seen = 0;
+    let mut bytes = 0;
     while let Some((name, past)) = view.next_past(place.directory, &place.name, after)? {
         if name != place.name {
             break;
@@ -172,7 +177,8 @@ fn deleted(
     from: String,
     size: usize,
 ) -> Result<(v1::HistoryPage, Option<String>), ScanError> {
-    let (mut versions, mut bytes) = (Vec::new(), 0);
+    let mut versions = Vec::new();
+    let mut bytes = 0;
     let mut found = view.next_past(directory, &from, Stamp::default())?;
     for _ in 0..size {
         let Some((name, _)) = found else {

@@ -66,7 +66,8 @@ pub(super) async fn locate_each(
     }
     let _request = backend.reserve(call, count * size_of::<v1::LocateRequest>())?;
     backend.neighbours.raft_node.await_read(call).await?;
-    let (mut answer, mut blocks) = (backend.answer(call), 0);
+    let mut answer = backend.answer(call);
+    let mut blocks = 0;
     let until = call.deadline.halfway();
     for file in request.files {
         let about = path_of(file.target.as_ref());
@@ -100,18 +101,18 @@ async fn locate_now(
     call: &Call,
     request: v1::LocateRequest,
 ) -> Result<(Encoded, u64), Failure> {
-    let (target, at) = (target_from_proto(request.target)?, moment_from_proto(request.at));
-    let (reader, office, empty) = (
-        call.reader(&backend.clock),
-        backend.settings.tickets.clone(),
-        backend.answer(call),
-    );
+    let target = target_from_proto(request.target)?;
+    let at = moment_from_proto(request.at);
+    let reader = call.reader(&backend.clock);
+    let office = backend.settings.tickets.clone();
+    let empty = backend.answer(call);
     let most = if call.takes_pages() || request.range.is_some() {
         PAGE_BLOCKS as u64
     } else {
         u64::MAX
     };
-    let (contents, extents) = (request.contents, request.extents);
+    let contents = request.contents;
+    let extents = request.extents;
     let scan = backend.scanner.scan(call, move |view| {
         let look = reader.look(view)?;
         let (name, entry, arrival) =
@@ -131,7 +132,9 @@ async fn locate_now(
             ..v1::LocateResponse::default()
         };
         let mut blocks = Readable::new(view, &office, Abilities { contents, extents });
-        let (mut most, mut count, mut bytes) = (most, 0, 0_u64);
+        let mut most = most;
+        let mut count = 0;
+        let mut bytes = 0_u64;
         for used in runs_of(view, &entry) {
             let used = used?;
             let skipped = match &range {
@@ -175,11 +178,13 @@ async fn locate_now(
 /// Returns how many blocks of a block run lie entirely before byte `wanted` of the file. On entry, `offset` and `index`
 /// are the run's byte offset and block index within the file. Both are advanced past the skipped blocks.
 fn skip_to(wanted: u64, used: &UsedRun, offset: &mut u64, index: &mut u64) -> u64 {
-    let (first, count) = (used.run.first.0, used.run.count);
+    let first = used.run.first.0;
+    let count = used.run.count;
     let inside = wanted.saturating_sub(*offset);
-    let skipped = match inside < used.bytes_in(first..first + count) {
-        true => inside / used.run.block_size.max(1),
-        false => count,
+    let skipped = if inside < used.bytes_in(first..first + count) {
+        inside / used.run.block_size.max(1)
+    } else {
+        count
     };
     *index = index.saturating_add(skipped);
     *offset = offset.saturating_add(used.bytes_in(first..first + skipped));
@@ -194,18 +199,22 @@ pub(super) async fn locate_page(
 ) -> Result<v1::LocatePageResponse, Failure> {
     let target = target_from_proto(request.target.take())?;
     backend.neighbours.raft_node.await_read(call).await?;
-    let (reader, office) = (call.reader(&backend.clock), backend.settings.tickets.clone());
+    let reader = call.reader(&backend.clock);
+    let office = backend.settings.tickets.clone();
     let scan = backend.scanner.scan(call, move |view| {
         let entry = located_before(view, reader.look(view)?.demand(), &target, &request)?;
-        let (contents, extents) = (true, request.extents);
+        let contents = true;
+        let extents = request.extents;
         let mut blocks = Readable::new(view, &office, Abilities { contents, extents });
         let mut page = v1::LocatePageResponse::default();
         for used in runs_of(view, &entry) {
             let used = used?;
-            let (first, count) = (used.run.first.0, used.run.count);
-            let skipped = match page.blocks.is_empty() {
-                true => skip_to(request.offset, &used, &mut page.offset, &mut page.index),
-                false => 0,
+            let first = used.run.first.0;
+            let count = used.run.count;
+            let skipped = if page.blocks.is_empty() {
+                skip_to(request.offset, &used, &mut page.offset, &mut page.index)
+            } else {
+                0
             };
             for id in first + skipped..first + count {
                 if page.blocks.len() == PAGE_BLOCKS || blocks.is_full() {
@@ -227,7 +236,8 @@ fn located_before(
     target: &Target,
     request: &v1::LocatePageRequest,
 ) -> Result<Entry, ScanError> {
-    let (at, version) = (moment_from_proto(request.at), Stamp(request.version));
+    let at = moment_from_proto(request.at);
+    let version = Stamp(request.version);
     let stored = if request.stored == 0 {
         version
     } else {
@@ -235,12 +245,14 @@ fn located_before(
     };
     let is_it = |entry: &Entry| entry.is_file() && entry.stored() == stored && entry.size == request.size;
     if request.inode != 0 {
-        let (seen, inode) = (target.clone(), InodeId(request.inode));
+        let seen = target.clone();
+        let inode = InodeId(request.inode);
         let entry = resolve(view, demand, &Handle { target: seen, inode }, at)??.entry;
         // A client that reads by inode wants the file's current content, so do not fall back to an older version.
-        return match is_it(&entry) {
-            true => Ok(entry),
-            false => Err(refusals::other_version_required(target).into()),
+        return if is_it(&entry) {
+            Ok(entry)
+        } else {
+            Err(refusals::other_version_required(target).into())
         };
     }
     // Also try the path at the moment when the version was written. That finds the file if a directory above it has

@@ -175,9 +175,11 @@ pub(super) async fn stat_version(
     call: &Call,
     request: v1::StatVersionRequest,
 ) -> Result<v1::ObjectVersion, Failure> {
-    let (bucket, key) = (target_from_proto(request.bucket)?, key_from_proto(request.key)?);
+    let bucket = target_from_proto(request.bucket)?;
+    let key = key_from_proto(request.key)?;
     backend.neighbours.raft_node.await_read(call).await?;
-    let (reader, id) = (call.reader(&backend.clock), request.id);
+    let reader = call.reader(&backend.clock);
+    let id = request.id;
     let scan = move |view: &StateView<'_>| {
         let look = reader.look(view)?;
         let mut versions = Key::find(view, look.demand(), &bucket, &key)??.versions();
@@ -201,10 +203,8 @@ fn version_to_proto(
         .entry()
         .map(|entry| node(view, now_ms, String::new(), entry.clone(), version.stored));
     let moves = arrival(view, version.directory())?;
-    let (arrived, renamed) = (
-        version.present_in().map_or(0, |_| moves.arrived.0),
-        moves.renamed.0,
-    );
+    let arrived = version.present_in().map_or(0, |_| moves.arrived.0);
+    let renamed = moves.renamed.0;
     Ok(v1::ObjectVersion {
         key,
         id: version.id.clone(),

@@ -86,7 +86,9 @@ pub(super) fn memory_for<'r>(operations: impl Iterator<Item = &'r Operation>, bl
     const BLOCK: usize = 400;
     /// The estimate is capped at this many blocks, because a request that allocates more is refused.
     const MAX_BLOCKS: u64 = 1 << 17;
-    let (mut count, mut elements, mut blocks) = (0, 0, 0_u64);
+    let mut count = 0;
+    let mut elements = 0;
+    let mut blocks = 0_u64;
     for operation in operations.filter_map(|operation| operation.operation.as_ref()) {
         count += 1;
         let attributes = match operation {

@@ -35,11 +35,15 @@ where
     P: Message + 'static,
     S: Clone + Send + Sync + 'static,
 {
-    let (read, trace, tenant) = (Arc::new(read), Arc::new(asked_by.trace()), asked_by.tenant);
+    let read = Arc::new(read);
+    let trace = Arc::new(asked_by.trace());
+    let tenant = asked_by.tenant;
     let session = asked_by.session;
     let start = (Some(first), FEW, backend.memory(asked_by));
     let pages = stream::try_unfold(start, move |(from, size, mut memory)| {
-        let (backend, read, trace) = (backend.clone(), read.clone(), trace.clone());
+        let backend = backend.clone();
+        let read = read.clone();
+        let trace = trace.clone();
         async move {
             let Some(from) = from else {
                 return Ok(None);

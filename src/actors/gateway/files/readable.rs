@@ -94,7 +94,8 @@ impl<'v, 'e> Readable<'v, 'e> {
 
     fn with_extents(&mut self, used: &UsedRun, id: BlockId) -> Result<v1::Block, ScanError> {
         self.view.spend(1)?;
-        let (mut extents, mut known) = (Vec::new(), BTreeMap::<BlockId, v1::Block>::new());
+        let mut extents = Vec::new();
+        let mut known = BTreeMap::<BlockId, v1::Block>::new();
         for extent in extents_of(self.view, id)? {
             let stored = match known.get(&extent.stored) {
                 Some(stored) => {
@@ -164,7 +165,8 @@ pub(super) async fn locate_patched(
     call: &Call,
     asked: v1::Block,
 ) -> Result<v1::Block, Failure> {
-    let (id, settings) = (BlockId(asked.id), &backend.settings);
+    let id = BlockId(asked.id);
+    let settings = &backend.settings;
     // No ticket is needed if the cluster has ports for old clients. Those clients have no tickets, and may read any
     // block there.
     let needs_ticket = settings.security.required && settings.security.old_clients.is_none();
@@ -182,7 +184,8 @@ pub(super) async fn locate_patched(
         else {
             return Err(Refusal::not_found(format!("no file has the block {id}")).into());
         };
-        let (contents, extents) = (true, true);
+        let contents = true;
+        let extents = true;
         Readable::new(view, &office, Abilities { contents, extents }).block(&used, id, &id)
     });
     scan.await

@@ -46,13 +46,16 @@ pub(super) async fn stat(
     call: &Call,
     request: v1::StatRequest,
 ) -> Result<v1::Node, Failure> {
-    let (target, at) = (target_from_proto(request.target)?, moment_from_proto(request.at));
-    let last_link = match request.keep_link {
-        true => LastLink::Keep,
-        false => LastLink::Follow,
+    let target = target_from_proto(request.target)?;
+    let at = moment_from_proto(request.at);
+    let last_link = if request.keep_link {
+        LastLink::Keep
+    } else {
+        LastLink::Follow
     };
     backend.neighbours.raft_node.await_read(call).await?;
-    let (reader, since_ms) = (call.reader(&backend.clock), backend.settings.member_since_ms);
+    let reader = call.reader(&backend.clock);
+    let since_ms = backend.settings.member_since_ms;
     let stat = move |view: &StateView<'_>| {
         let look = reader.look(view)?;
         let (name, entry, arrival) =
@@ -110,9 +113,11 @@ pub(super) async fn list(
     call: &Call,
     request: v1::ListRequest,
 ) -> Result<BoxStream<v1::ListPage>, Failure> {
-    let (target, at) = (target_from_proto(request.target)?, moment_from_proto(request.at));
+    let target = target_from_proto(request.target)?;
+    let at = moment_from_proto(request.at);
     backend.neighbours.raft_node.await_read(call).await?;
-    let (reader, since_ms) = (call.reader(&backend.clock), backend.settings.member_since_ms);
+    let reader = call.reader(&backend.clock);
+    let since_ms = backend.settings.member_since_ms;
     let asked = (reader.clone(), target.clone());
     let find = move |view: &StateView<'_>| {
         let directory = directory_at(view, &asked.0, &asked.1, at)?.inode;
@@ -126,9 +131,10 @@ pub(super) async fn list(
     let v1::ListRequest {
         prefix, after, limit, ..
     } = request;
-    let from = match after.is_empty() {
-        true => prefix.clone(),
-        false => name_behind(&after).max(prefix.clone()),
+    let from = if after.is_empty() {
+        prefix.clone()
+    } else {
+        name_behind(&after).max(prefix.clone())
     };
     let left = match limit {
         0 => usize::MAX,
@@ -142,7 +148,8 @@ pub(super) async fn list(
         };
         let Page { children, mut next } = children_at(view, directory, &from, at, size.min(left))?;
         let mut nodes = Vec::with_capacity(children.len());
-        let (mut ended, mut bytes) = (false, 0);
+        let mut ended = false;
+        let mut bytes = 0;
         for (name, entry) in children {
             if !name.starts_with(&prefix) {
                 ended = true;
@@ -222,7 +229,8 @@ pub(super) fn by_name_or_inode(
             },
         ));
     }
-    let (target, inode) = (target.clone(), InodeId(inode));
+    let target = target.clone();
+    let inode = InodeId(inode);
     let found = resolve(view, demand, &Handle { target, inode }, at)??;
     Ok((found.name, found.entry, Arrival::default()))
 }
@@ -235,10 +243,10 @@ pub(super) fn directory_at(
 ) -> Result<Entry, ScanError> {
     let look = reader.look(view)?;
     let entry = existing(view, look.demand(), target, at, LastLink::Follow)?.entry;
-    match entry.is_directory() {
-        true => Ok(entry),
-        false => Err(refusals::not_a_directory(target).into()),
+    if !entry.is_directory() {
+        return Err(refusals::not_a_directory(target).into());
     }
+    Ok(entry)
 }
 
 /// Converts an entry like `node`, but hides what the caller may not see. If a directory is visible only because it
@@ -275,7 +283,8 @@ pub(super) fn node(
     entry: Entry,
     at: Stamp,
 ) -> Result<v1::Node, StorageError> {
-    let ((special, device), ctime) = (special_to_proto(entry.attributes.special), entry.ctime());
+    let (special, device) = special_to_proto(entry.attributes.special);
+    let ctime = entry.ctime();
     let mut node = v1::Node {
         holes: holes(view, &entry)?,
         created: entry.attributes.created.map(time_to_proto),
@@ -334,9 +343,10 @@ pub(super) fn node(
                 node.version_files = record.versions.files;
                 (node.mtime_ms, node.mtime_ns) = (record.mtime_ms, record.mtime_ns);
                 node.links = record.subdirectories.map(|count| count + 2);
-                node.ctime = Some(time_to_proto(match record.mtime_is_set {
-                    true => ctime,
-                    false => ctime.max(record.mtime()),
+                node.ctime = Some(time_to_proto(if record.mtime_is_set {
+                    ctime
+                } else {
+                    ctime.max(record.mtime())
                 }));
                 node.quota = Some(v1::Quota {
                     bytes: record.quota.bytes,

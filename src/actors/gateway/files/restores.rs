@@ -32,7 +32,8 @@ pub(super) async fn check(backend: &Backend, call: &Call, ops: &[ClientOp]) -> R
         return Ok(());
     }
     backend.neighbours.raft_node.await_read(call).await?;
-    let (reader, id) = (call.reader(&backend.clock), call.request_id()?);
+    let reader = call.reader(&backend.clock);
+    let id = call.request_id()?;
     let find = move |view: &StateView<'_>| {
         let mut found = Vec::new();
         // Let a retried request through, so that it gets its original answer.

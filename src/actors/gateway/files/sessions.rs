@@ -35,13 +35,15 @@ pub(super) async fn change(
 ) -> Result<v1::ChangeResponse, Failure> {
     let group = session_group_from_proto(request)?;
     check_ops(backend, &group.ops)?;
-    let (session, sizes) = (group.session.0, group.ops.iter().map(allocated_size).collect());
+    let session = group.session.0;
+    let sizes = group.ops.iter().map(allocated_size).collect();
     let outcomes = match backend.propose(call, Op::Session(group)).await? {
         Outcome::Group(outcomes) => outcomes,
         other => return Err(Failure::reused_request_id(&other)),
     };
     let mut response = results_of(backend, call, outcomes, sizes).await?;
-    let (mut asked, mut has_ended) = (session, false);
+    let mut asked = session;
+    let mut has_ended = false;
     for result in &mut response.results {
         if let Some(P::LockConflict(conflict)) = &mut result.result
             && conflict.session != session
@@ -75,7 +77,8 @@ pub(super) async fn renew(
             |channel, request| async move { FileSystemClient::new(channel).renew_session(request).await };
         return backend.leadership.forward_on(call, leader, request, renew).await;
     }
-    let (session, subject) = (SessionId(request.session), &call.requester.subject);
+    let session = SessionId(request.session);
+    let subject = &call.requester.subject;
     let read = || {
         let state = &backend.scanner.state;
         state.read(|view| {
@@ -99,7 +102,8 @@ pub(super) async fn renew(
     backend.neighbours.raft_node.await_confirmed(call, true).await?;
     let (is_alive, last_stamp) = read()?;
     is_alive?;
-    let (holder, state) = (SessionId(request.wants_lock_of), &backend.scanner.state);
+    let holder = SessionId(request.wants_lock_of);
+    let state = &backend.scanner.state;
     let holder_has_ended = request.wants_lock_of != 0
         && state.read(|view| sessions::has_met_lock_of(view, session, holder))?
         && scheduler.want_lock(call, holder).await?;
@@ -129,7 +133,8 @@ pub(super) async fn renew(
 /// Returns whether the session has an open lease recall while the MetaServers refuse changes for lack of space. The
 /// mount cannot give its lease back in that situation.
 async fn waits_for_space(backend: &Backend, call: &Call, session: SessionId) -> Result<bool, Failure> {
-    let (state, raft_node) = (&backend.scanner.state, &backend.neighbours.raft_node);
+    let state = &backend.scanner.state;
+    let raft_node = &backend.neighbours.raft_node;
     let renewal = state.read(|view| table::renewal(&Leases(view), session.0))?;
     Ok(!renewal.is_granted
         && raft_node
@@ -146,10 +151,8 @@ async fn await_turn(
     session: SessionId,
     turn: (InodeId, bool),
 ) -> Result<(), Failure> {
-    let (state, until) = (
-        &backend.scanner.state,
-        call.deadline.halfway().min(Instant::now() + POLL),
-    );
+    let state = &backend.scanner.state;
+    let until = call.deadline.halfway().min(Instant::now() + POLL);
     let by = || table::By {
         session: session.0,
         now_ms: backend.clock.unix_ms(),

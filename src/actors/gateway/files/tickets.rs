@@ -34,8 +34,10 @@ pub(super) async fn renew_ticket(
     backend.neighbours.raft_node.await_read(call).await?;
     let file = block.file.clone();
     let file = file.map(|file| target_from_proto(Some(file))).transpose()?;
-    let (office, reader) = (backend.settings.tickets.clone(), call.reader(&backend.clock));
-    let (id, size) = (block.id, block.size);
+    let office = backend.settings.tickets.clone();
+    let reader = call.reader(&backend.clock);
+    let id = block.id;
+    let size = block.size;
     let renewed = backend.scanner.scan(call, move |view| {
         renewed(view, &office, &reader, &block, file.as_ref())
     });
@@ -84,13 +86,14 @@ fn renewed(
                 return Ok(None);
             };
             let at = moment_from_proto(block.at);
-            let place = match VERSION_MOMENTS.contains(&at.0) {
-                _ if block.inode != 0 => {
-                    let (target, inode) = (target.clone(), InodeId(block.inode));
-                    resolve(view, look.demand(), &Handle { target, inode }, at)?.map(Dentry::from)
-                }
-                true => place_at(view, look.demand(), target, at, LastLink::Follow)?,
-                false => place_of(view, look.demand(), target, at, LastLink::Follow)?.map_err(Refusal::from),
+            let place = if block.inode != 0 {
+                let target = target.clone();
+                let inode = InodeId(block.inode);
+                resolve(view, look.demand(), &Handle { target, inode }, at)?.map(Dentry::from)
+            } else if VERSION_MOMENTS.contains(&at.0) {
+                place_at(view, look.demand(), target, at, LastLink::Follow)?
+            } else {
+                place_of(view, look.demand(), target, at, LastLink::Follow)?.map_err(Refusal::from)
             };
             if !has_had(view, &place?, id)? {
                 return Ok(None);

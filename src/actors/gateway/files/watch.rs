@@ -151,7 +151,8 @@ impl Follower {
 
     /// Builds a page from the next changed names, without waiting. Returns `None` if nothing has changed.
     async fn read(&mut self) -> Result<Option<v1::WatchPage>, Failure> {
-        let (from, watched) = (self.position, self.watched.clone());
+        let from = self.position;
+        let watched = self.watched.clone();
         let changed = self.changes.borrow_and_update().after(from.after, PAGE_NAMES);
         let changed = changed.ok_or_else(|| refusals::changes_expired(from.after))?;
         if changed.is_empty() {
@@ -180,8 +181,10 @@ impl Watched {
         changed: &[Arc<ChangedNames>],
         mut position: WatchPosition,
     ) -> Result<(Vec<v1::ChangedPath>, WatchPosition), ScanError> {
-        let (mut paths, mut bytes) = (Vec::new(), 0);
-        let (mut seen, mut directories) = (HashSet::new(), HashMap::new());
+        let mut paths = Vec::new();
+        let mut bytes = 0;
+        let mut seen = HashSet::new();
+        let mut directories = HashMap::new();
         let work = view.budget().work;
         let now_ms = self.reader.clock.unix_ms();
         let deleted_trees: HashSet<_> = changed

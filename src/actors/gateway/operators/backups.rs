@@ -34,7 +34,8 @@ pub(super) async fn locate_blocks(
         return Err(Refusal::invalid_argument(why).into());
     }
     backend.neighbours.raft_node.await_read(call).await?;
-    let (office, writer) = (backend.settings.tickets.clone(), call.requester.subject.clone());
+    let office = backend.settings.tickets.clone();
+    let writer = call.requester.subject.clone();
     let reader = call.reader(&backend.clock);
     let locate = move |view: &StateView<'_>| {
         if request.to_write {
@@ -43,9 +44,10 @@ pub(super) async fn locate_blocks(
                 .access
                 .check_path(minfs_state::domain::state::Right::Administer, "/")?;
         }
-        let locator = match request.to_write {
-            true => Locator::new(view).with_tickets_to_write(&office, 0, &writer),
-            false => Locator::new(view).with_tickets(&office, &[Operation::Read]),
+        let locator = if request.to_write {
+            Locator::new(view).with_tickets_to_write(&office, 0, &writer)
+        } else {
+            Locator::new(view).with_tickets(&office, &[Operation::Read])
         };
         located(view, locator, &request)
     };
@@ -99,7 +101,8 @@ pub(super) async fn list_backups(backend: &Backend, call: &Call) -> ListBackupsR
     let Some(place) = backend.settings.backup_to.clone() else {
         return ListBackupsResponse::default();
     };
-    let (text, deadline) = (place.clone(), call.deadline.halfway().into());
+    let text = place.clone();
+    let deadline = call.deadline.halfway().into();
     let list = background::block_on("backups", move || async move {
         timeout_at(deadline, async { BackupLocation::open(&text)?.0.list().await }).await
     });

@@ -98,10 +98,10 @@ fn below(path: &CleanPath, after: CleanPath) -> Result<CleanPath, Refusal> {
         let mut names = after.names();
         path.names().all(|name| names.next() == Some(name))
     };
-    match inside {
-        true => Ok(after),
-        false => Err(Refusal::invalid_argument(format!("not below {path}: {after}"))),
+    if !inside {
+        return Err(Refusal::invalid_argument(format!("not below {path}: {after}")));
     }
+    Ok(after)
 }
 
 /// One page of the answer to `CheckFiles`, while files are being added to it.
@@ -230,9 +230,14 @@ impl Page {
             self.counts.being_written += 1;
             return Ok(());
         }
-        let (mut worst, mut corrupt, mut blocks, mut bad_blocks) = (Health::Healthy, false, 0, 0);
-        let (mut described, mut scheme) = (Vec::new(), None);
-        let (mut checksums, mut unsealed) = (ChecksumReader::default(), 0);
+        let mut worst = Health::Healthy;
+        let mut corrupt = false;
+        let mut blocks = 0;
+        let mut bad_blocks = 0;
+        let mut described = Vec::new();
+        let mut scheme = None;
+        let mut checksums = ChecksumReader::default();
+        let mut unsealed = 0;
         let mut disputed = 0;
         let replication = judge_file(view, &self.replica_map, file, |block, index, alike| {
             worst = worst.max(block.health);

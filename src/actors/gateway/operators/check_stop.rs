@@ -43,9 +43,10 @@ pub(super) async fn check_stop(
     if !members.is_empty() && from == 0 {
         problem = check_members(backend, call, members).await?;
     }
-    let mut answer = match data_servers.is_empty() {
-        true => CheckStopResponse::default(),
-        false => check_data_servers(backend, call, &reports, data_servers, from).await?,
+    let mut answer = if data_servers.is_empty() {
+        CheckStopResponse::default()
+    } else {
+        check_data_servers(backend, call, &reports, data_servers, from).await?
     };
     answer.problems.splice(..0, problem);
     Ok(answer)
@@ -59,9 +60,10 @@ fn named(
     members: &[(String, String)],
 ) -> (Vec<String>, BTreeSet<ServerId>) {
     let is_member = |name: &str| members.iter().any(|(member, _)| member == name);
-    let names: BTreeSet<_> = match is_member(node) || reports.named(node).is_some() {
-        true => [node].into(),
-        false => node.split(',').collect(),
+    let names: BTreeSet<_> = if is_member(node) || reports.named(node).is_some() {
+        [node].into()
+    } else {
+        node.split(',').collect()
     };
     let data_servers = names
         .iter()
@@ -120,7 +122,8 @@ async fn check_data_servers(
     let replica_map = ReplicaMap::from(reports);
     let until = call.deadline.halfway();
     let scan = move |view: &StateView<'_>| {
-        let (mut next, mut open) = (Some(BlockId(from.max(1))), 0);
+        let mut next = Some(BlockId(from.max(1)));
+        let mut open = 0;
         while let Some(from) = next {
             let slice = read_runs(view, from.0..u64::MAX, SLICE)?;
             open += count(&mut answer, &replica_map, &slice, &stopped);
@@ -146,7 +149,8 @@ fn count(
     slice: &RunSlice,
     stopped: &BTreeSet<ServerId>,
 ) -> u64 {
-    let (mut open, places) = (0, spread(replica_map.places(stopped.iter().copied())));
+    let mut open = 0;
+    let places = spread(replica_map.places(stopped.iter().copied()));
     let has_zones = spread(replica_map.servers().iter().map(|server| server.place)).zones > 1;
     let has_hosts = spread(replica_map.servers().iter().map(|server| server.place)).hosts > 1;
     // Stopping one DataServer, host or zone is the loss that blocks are placed to survive. A rolling upgrade cannot
@@ -155,7 +159,8 @@ fn count(
         stopped.len() == 1 || has_hosts && places.hosts == 1 || has_zones && places.zones == 1;
     for part in &slice.parts {
         let storage = part.used.storage();
-        let (run, blocks) = (&part.used.run, part.blocks.clone());
+        let run = &part.used.run;
+        let blocks = part.blocks.clone();
         let moved = slice.moved_from(blocks.start);
         let mut blocks = Views::new(replica_map.sweep(blocks.clone()), run, blocks, moved);
         while let Some(block) = blocks.next() {

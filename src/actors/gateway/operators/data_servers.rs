@@ -49,9 +49,10 @@ pub(super) async fn change_data_server(
             return Ok(ChangeDataServerResponse { id });
         }
         let is_member = backend.members().iter().any(|(member, _)| member == name);
-        return Err(Refusal::not_found(match is_member {
-            true => format!("{name} is a MetaServer, not a DataServer"),
-            false => format!("no DataServer has the id or address {name:?}"),
+        return Err(Refusal::not_found(if is_member {
+            format!("{name} is a MetaServer, not a DataServer")
+        } else {
+            format!("no DataServer has the id or address {name:?}")
         })
         .into());
     };
@@ -128,7 +129,8 @@ fn check_drain(
     }
     let others = || reports.listed().filter(|other| other.server != server.server);
     let takes_blocks = |other: &&DataServerReport| other.runs() && other.takes_blocks;
-    let (left, all) = (others().filter(takes_blocks).count(), others().count());
+    let left = others().filter(takes_blocks).count();
+    let all = others().count();
     if left < replication as usize {
         return refuse(format!(
             "blocks have {replication} replicas, and {left} of the {all} other DataServers take blocks"

@@ -86,23 +86,27 @@ pub(super) async fn set(
     if let Some(scheme) =
         scheme.filter(|_| redundancy(&reports, scheme, replication, counters.next_block).is_none())
     {
-        let (count, width) = (takers(&reports).count(), scheme.width());
+        let count = takers(&reports).count();
+        let width = scheme.width();
         let closed = reports
             .listed()
             .filter(|it| it.runs() && !it.takes_blocks && !it.is_full())
             .count();
-        return Err(Refusal::about_servers(match count < width {
-            _ if counters.next_block >= CODED_BELOW => "the block numbers of this cluster are too high for erasure coding".to_owned(),
-            true if count + closed >= width => format!(
-                "{scheme} needs {width} DataServers, and {closed} take no blocks: see `minfs cluster`"
-            ),
-            true => format!("{scheme} needs {width} DataServers of this release that take blocks, and there are {count}"),
-            false => format!(
+        let why = if counters.next_block >= CODED_BELOW {
+            "the block numbers of this cluster are too high for erasure coding".to_owned()
+        } else if count >= width {
+            format!(
                 "{scheme} would put more than {} shards of a block on one host, disk or zone, and the block would be lost with it",
                 scheme.parity()
-            ),
-        })
-        .into());
+            )
+        } else if count + closed >= width {
+            format!("{scheme} needs {width} DataServers, and {closed} take no blocks: see `minfs cluster`")
+        } else {
+            format!(
+                "{scheme} needs {width} DataServers of this release that take blocks, and there are {count}"
+            )
+        };
+        return Err(Refusal::about_servers(why).into());
     }
     backend.propose(call, UpkeepOp::SetErasure(erasure)).await?;
     Ok(SetErasureCodingResponse {})
@@ -139,9 +143,10 @@ fn redundancy(
             needed,
         ) as u32
     };
-    let (zones, disks) = match takers(reports).all(|it| it.zone.starts_with(DISK_ZONE)) {
-        true => (0, bears(|place| place.zone)),
-        false => (bears(|place| place.zone), (servers.len() - needed) as u32),
+    let (zones, disks) = if takers(reports).all(|it| it.zone.starts_with(DISK_ZONE)) {
+        (0, bears(|place| place.zone))
+    } else {
+        (bears(|place| place.zone), (servers.len() - needed) as u32)
     };
     Some(Redundancy {
         scheme: scheme.map(|scheme| scheme.to_string()).unwrap_or_default(),

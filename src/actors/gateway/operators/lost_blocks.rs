@@ -107,7 +107,8 @@ impl Search {
     }
 
     fn examine(&mut self, view: &StateView<'_>, range: &StoredBlocks) -> Result<(), ScanError> {
-        let (mut next, end) = (range.first, range.first + range.count);
+        let mut next = range.first;
+        let end = range.first + range.count;
         while next < end {
             let Some(used) = view.run_of(BlockId(next))? else {
                 next += 1;

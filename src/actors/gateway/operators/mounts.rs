@@ -45,7 +45,8 @@ pub(super) async fn end(backend: &Backend, call: &Call, id: SessionId) -> Result
     if backend.scanner.state.read(|view| view.session(id))?.is_none() {
         return Err(Refusal::not_found(format!("there is no mount {}", id.0)).into());
     }
-    let (ended, through) = (vec![id], Stamp::default());
+    let ended = vec![id];
+    let through = Stamp::default();
     backend
         .propose(call, UpkeepOp::TidySessions { ended, through })
         .await?;

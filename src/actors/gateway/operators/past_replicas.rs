@@ -36,7 +36,8 @@ pub(super) async fn set_past_replicas(
     let replicas = request.replicas;
     check_factor(replicas, &request.path)?;
     backend.neighbours.raft_node.await_read(call).await?;
-    let (reader, until) = (call.reader(&backend.clock), call.deadline.halfway());
+    let reader = call.reader(&backend.clock);
+    let until = call.deadline.halfway();
     let scan = backend
         .scanner
         .scan_large(call, move |view| page(view, &reader, &request, until));
@@ -57,10 +58,8 @@ fn page(
     request: &SetPastReplicasRequest,
     until: Instant,
 ) -> Result<(Vec<Piece>, SetPastReplicasResponse), ScanError> {
-    let (look, target) = (
-        reader.look(view)?,
-        CleanPath::parse(&request.path).map_err(Refusal::from)?.into(),
-    );
+    let look = reader.look(view)?;
+    let target = CleanPath::parse(&request.path).map_err(Refusal::from)?.into();
     let place = place_of(
         view,
         look.access.to(Right::Administer),
@@ -90,7 +89,8 @@ fn page(
         let rest = path.as_ref().and_then(|path| path.strip_prefix(scope));
         Ok::<_, ScanError>(rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/')))
     };
-    let (mut walk, mut runs) = (Walk::new(view, after)?.with_history(), Vec::new());
+    let mut walk = Walk::new(view, after)?.with_history();
+    let mut runs = Vec::new();
     let goes_on = |position: &&Position| !is_file || position.key() == (place.directory, &place.name);
     while let Some((directory, _)) = walk.position().filter(goes_on).map(Position::key) {
         // Skip directories outside the path without reading them, so that the returned position cannot reveal a name

@@ -58,10 +58,12 @@ pub(super) async fn read_state(
         let why = format!("the copier must have at most {MAX_COPIER} letters, digits and points");
         return Err(Refusal::invalid_argument(why).into());
     }
-    let (backup, with_content) = (new_name(backend), !copier.is_empty());
-    let name = match with_content {
-        true => Hold::new(backup, copier).to_string(),
-        false => backup,
+    let backup = new_name(backend);
+    let with_content = !copier.is_empty();
+    let name = if with_content {
+        Hold::new(backup, copier).to_string()
+    } else {
+        backup
     };
     backend.recaller.ask_mounts_to_flush(call).await?;
     let (view, summary) = capture(backend, call, name).await?;

@@ -333,7 +333,8 @@ async fn a_stop_waits_for_open_writes_that_have_no_other_data_server() {
     rig.with(move |neighbour, _| neighbour.reports = reports).await;
     let why = "1 blocks that are being written could not be read: wait until their writes end";
     for (node, problems) in [("ds-1,ds-2", &[][..]), ("ds-1,ds-2,ds-3", &[why])] {
-        let (node, from) = (node.to_owned(), 0);
+        let node = node.to_owned();
+        let from = 0;
         let answer = rig.admin().check_stop(CheckStopRequest { node, from }).await;
         assert_eq!(answer.unwrap().into_inner().problems, problems);
     }

@@ -77,7 +77,8 @@ async fn entries_with_large_attributes_come_in_pages_that_every_client_accepts()
         change(&mut files, some.iter().map(|name| fat(&format!("/{name}")))).await;
     }
 
-    let (mut watched, mut last_stamp) = (Vec::new(), 0);
+    let mut watched = Vec::new();
+    let mut last_stamp = 0;
     while watched.len() < names.len() {
         let page = watch.message().await.unwrap().unwrap();
         assert!(page.encoded_len() < MOST / 3 && page.stamp >= last_stamp);
@@ -92,7 +93,8 @@ async fn entries_with_large_attributes_come_in_pages_that_every_client_accepts()
     assert_eq!(watched, names);
 
     let list = list_request(target());
-    let (mut pages, mut listed) = (files.list(list).await.unwrap().into_inner(), Vec::new());
+    let mut pages = files.list(list).await.unwrap().into_inner();
+    let mut listed = Vec::new();
     while let Some(page) = pages.message().await.unwrap() {
         assert!(page.encoded_len() < MOST);
         listed.extend(page.nodes.into_iter().map(|node| node.name));
@@ -118,7 +120,8 @@ async fn entries_with_large_attributes_come_in_pages_that_every_client_accepts()
         deleted: true,
         newest: 0,
     };
-    let (mut pages, mut deleted) = (files.history(history).await.unwrap().into_inner(), Vec::new());
+    let mut pages = files.history(history).await.unwrap().into_inner();
+    let mut deleted = Vec::new();
     while let Some(page) = pages.message().await.unwrap() {
         assert!(page.encoded_len() < MOST);
         deleted.extend(

@@ -594,7 +594,8 @@ impl Rig {
 
     /// A gateway that knows no leader yet.
     async fn start(name: &str, change: impl FnOnce(&mut GatewaySettings)) -> Rig {
-        let ((listener, addr), (old_listener, old_addr)) = (listener().await, listener().await);
+        let (old_listener, old_addr) = listener().await;
+        let (listener, addr) = listener().await;
         let mut settings = settings(name, addr);
         change(&mut settings);
         // If there is a port for old clients, the rig's client uses it.

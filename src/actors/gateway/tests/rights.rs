@@ -96,7 +96,9 @@ impl Secured {
             directory: 0,
             path: path.clone(),
         });
-        let (mut meta, mut files, mut admin) = (self.rig.client.clone(), self.files(), self.rig.admin());
+        let mut meta = self.rig.client.clone();
+        let mut files = self.files();
+        let mut admin = self.rig.admin();
         macro_rules! ask {
             ($client:ident.$method:ident($message:expr)) => {
                 $client

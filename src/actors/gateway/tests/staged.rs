@@ -164,7 +164,8 @@ async fn finalize_refuses_what_does_not_match_the_staged_blocks() {
     rig.mkdir("/d").await;
     let staged = rig.stage("/d/f", 5).await.unwrap();
     let plain = rig.blocks("/d/plain", 5).await.unwrap();
-    let (s, p) = (staged.inode, plain.inode);
+    let s = staged.inode;
+    let p = plain.inode;
     for (path, blocks, size, code, message) in [
         (
             "/d/f",

@@ -110,7 +110,8 @@ async fn get_upkeep_returns_the_numbers_of_all_actors() {
     let shown = |server: &DataServerUpkeep| server.silent_ms.unwrap();
     let silent_ms = shown(&answer.data_servers[0]);
     assert!((60_000..600_000).contains(&silent_ms), "{silent_ms}");
-    let (fsck, gc) = (answer.fsck_ms_ago.unwrap(), answer.gc_ms_ago.unwrap());
+    let fsck = answer.fsck_ms_ago.unwrap();
+    let gc = answer.gc_ms_ago.unwrap();
     assert!((60_000..600_000).contains(&fsck) && gc < fsck, "{fsck} {gc}");
     let beating = DataServerUpkeep {
         id: "ds-1".into(),

@@ -232,9 +232,12 @@ pub(super) fn next_step(
         ));
     }
     // If several nodes have --bootstrap, the first in the configuration forms the cluster.
-    let has_bootstrap = |peer: &&Peer| match peer.id == me.name() {
-        true => bootstrap,
-        false => answer(peer).is_some_and(|found| found.bootstrap),
+    let has_bootstrap = |peer: &&Peer| {
+        if peer.id == me.name() {
+            bootstrap
+        } else {
+            answer(peer).is_some_and(|found| found.bootstrap)
+        }
     };
     match configured.iter().find(has_bootstrap) {
         Some(peer) if peer.id == me.name() => FormingStep::Form(cluster),

@@ -163,13 +163,13 @@ impl Membership {
         self.check_encryption(&new)
             .map_err(|why| ProposeError::Refused(Refusal::about_servers(why)))?;
         self.peers.announced(&new.peer.id, &new.peer.raft_addr);
-        match self.claim(&new, cluster).await {
-            true => Ok(Some(MembershipStep::AddLearner(new.incarnation, new.node()))),
-            false => Err(ProposeError::Unavailable(format!(
+        if !self.claim(&new, cluster).await {
+            return Err(ProposeError::Unavailable(format!(
                 "{} did not answer in time",
                 new.peer.id
-            ))),
+            )));
         }
+        Ok(Some(MembershipStep::AddLearner(new.incarnation, new.node())))
     }
 }
 
@@ -181,13 +181,13 @@ fn member_named(metrics: &RaftMetrics<TypeConfig>, name: &str) -> Result<BTreeMa
     names.sort();
     names.dedup();
     let named: BTreeMap<_, _> = nodes.into_iter().filter(|(_, node)| node.name == name).collect();
-    match named.is_empty() {
-        false => Ok(named),
-        true => Err(Refusal::not_found(format!(
+    if named.is_empty() {
+        return Err(Refusal::not_found(format!(
             "no MetaServer {name} in this cluster; its members are {}",
             names.join(", ")
-        ))),
+        )));
     }
+    Ok(named)
 }
 
 /// Refuses a node that cannot become a member.
@@ -279,12 +279,13 @@ pub(super) fn check_stop(
     let (stopped, others): (Vec<_>, Vec<_>) = voters.iter().partition(|id| records.contains_key(id));
     let answers = |id: &&NodeId| found.iter().any(|peer| peer.incarnation == **id);
     let left = others.into_iter().filter(answers).count();
-    match stopped.is_empty() || left * 2 > voters.len() {
-        true => Ok(()),
-        false => Err(Refusal::about_servers(format!(
+    if stopped.is_empty() || left * 2 > voters.len() {
+        Ok(())
+    } else {
+        Err(Refusal::about_servers(format!(
             "{left} of {} MetaServers would be left, which is no majority: nothing could be read or written",
             voters.len()
-        ))),
+        )))
     }
 }
 

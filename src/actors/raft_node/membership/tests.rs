@@ -175,7 +175,8 @@ fn a_member_that_does_not_answer_stays_a_member() {
 #[test]
 fn an_unfinished_membership_change_is_finished_first() {
     let mut metrics = metrics(&[(1, "a", true), (2, "b", true), (20, "b", true)], 9, &[]);
-    let (old, new) = (BTreeSet::from([1, 2]), BTreeSet::from([1, 20]));
+    let old = BTreeSet::from([1, 2]);
+    let new = BTreeSet::from([1, 20]);
     let nodes: BTreeMap<_, _> = metrics
         .membership_config
         .membership()

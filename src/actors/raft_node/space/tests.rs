@@ -112,10 +112,8 @@ fn a_leader_without_space_hands_over_to_a_node_with_space_and_all_committed_entr
 #[test]
 fn deletes_pass_while_a_majority_has_its_last_bytes() {
     let takes_deletes = |free, matched: &[u64], peers: [bool; 2]| {
-        let (now, mut space) = (
-            Instant::now(),
-            ClusterSpace::new(SpaceStatus::with(free, 1 << 30)),
-        );
+        let now = Instant::now();
+        let mut space = ClusterSpace::new(SpaceStatus::with(free, 1 << 30));
         let report = |(id, takes_deletes)| {
             let shortage = Some("1.0 MiB free".to_owned());
             (

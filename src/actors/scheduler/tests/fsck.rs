@@ -297,7 +297,8 @@ async fn fsck_begins_early_when_the_reports_change() {
 
 #[test]
 fn a_cancelled_pass_ends_after_the_present_slice() {
-    let (state, (running, cancel)) = (TestState::empty(), RunningPass::new(1));
+    let state = TestState::empty();
+    let (running, cancel) = RunningPass::new(1);
     let state_reader = state.reader();
     let mut reader = SliceReader::new(&state_reader, &cancel);
     assert!(reader.read(|view| view.counters()).is_ok());

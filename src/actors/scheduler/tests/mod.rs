@@ -88,9 +88,13 @@ impl Harness {
     fn with(settings: SchedulerSettings, state: TestState) -> Self {
         let gate = Rc::new(Semaphore::new(0));
         let answers = Rc::new(RefCell::new(VecDeque::new()));
-        let (log, permits, failures) = (state.clone(), gate.clone(), answers.clone());
+        let log = state.clone();
+        let permits = gate.clone();
+        let failures = answers.clone();
         let raft = Probe::slow(move |proposal: &Propose| {
-            let (log, permits, op) = (log.clone(), permits.clone(), proposal.op.clone());
+            let log = log.clone();
+            let permits = permits.clone();
+            let op = proposal.op.clone();
             let failures = failures.clone();
             async move {
                 permits.acquire().await.unwrap().forget();
@@ -100,9 +104,11 @@ impl Harness {
         });
         let index = Rc::new(RefCell::new(Ok(0)));
         let confirmations = Rc::new(Semaphore::new(Semaphore::MAX_PERMITS));
-        let (committed, permits) = (index.clone(), confirmations.clone());
+        let committed = index.clone();
+        let permits = confirmations.clone();
         let read_index = Probe::slow(move |_: &GetReadIndex| {
-            let (committed, permits) = (committed.clone(), permits.clone());
+            let committed = committed.clone();
+            let permits = permits.clone();
             async move {
                 permits.acquire().await.unwrap().forget();
                 committed.borrow().clone()
@@ -112,10 +118,8 @@ impl Harness {
         let reported = Rc::new(RefCell::new(DataServerReports::default()));
         let answer = reported.clone();
         let reports = Probe::new(move |_: &GetDataServerReports| answer.borrow().clone());
-        let (repair, remove) = (
-            Probe::new(|_: &RepairReplicas| ()),
-            Probe::new(|_: &RemoveGarbage| ()),
-        );
+        let repair = Probe::new(|_: &RepairReplicas| ());
+        let remove = Probe::new(|_: &RemoveGarbage| ());
         let neighbours = SchedulerNeighbours {
             propose: raft.recipient(),
             read_index: read_index.recipient(),

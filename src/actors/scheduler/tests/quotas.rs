@@ -64,10 +64,8 @@ async fn the_past_of_a_heavy_directory_goes_before_the_older_past_of_others() {
 #[actix::test]
 async fn the_write_of_an_old_client_counts_when_a_data_server_reports_its_block() {
     let mut harness = with_quota().await;
-    let (_unwritten, written) = (
-        harness.allocate("/anna/read", 10, &[1, 2]),
-        harness.allocate("/anna/written", 10, &[1, 2]),
-    );
+    let _unwritten = harness.allocate("/anna/read", 10, &[1, 2]);
+    let written = harness.allocate("/anna/written", 10, &[1, 2]);
     harness.reports(1, &[written.first.0 + 1]);
     harness.actor.send(ReclaimDue).await.unwrap();
     let review = loop {

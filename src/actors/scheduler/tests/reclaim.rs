@@ -67,7 +67,8 @@ impl Harness {
     /// The names of deleted files in the root.
     fn past(&self) -> Vec<String> {
         let mut names = Vec::new();
-        let (mut name, mut after) = (String::new(), Stamp::default());
+        let mut name = String::new();
+        let mut after = Stamp::default();
         let reader = self.state.reader();
         while let Some((next, past)) = reader
             .read(|view| view.next_past(InodeId::ROOT, &name, after))

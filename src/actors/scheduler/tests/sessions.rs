@@ -18,12 +18,15 @@ async fn a_session_whose_lock_is_wanted_ends_after_ten_silent_seconds_of_one_lea
         0,
     )
     .await;
-    let (state, actor, format) = (&harness.state, &harness.actor, WITH_MOUNTS);
+    let state = &harness.state;
+    let actor = &harness.actor;
+    let format = WITH_MOUNTS;
     state.apply(UpkeepOp::RaiseFormat { format }.into()).unwrap();
     let Ok(Outcome::Created { inode }) = state.apply(ClientOp::Mount(MountOp::OpenSession).into()) else {
         panic!("no session");
     };
-    let (session, acknowledged) = (SessionId(inode.0), Stamp::default());
+    let session = SessionId(inode.0);
+    let acknowledged = Stamp::default();
     let ends_after_a_poll = async || {
         actor.send(ReclaimDue).await.unwrap();
         actor.send(LockWanted { holder: session }).await.unwrap()

@@ -113,7 +113,8 @@ proptest! {
         let all: BTreeSet<u64> = runs.iter().flat_map(|owned| owned.run.blocks()).map(|block| block.0).collect();
         prop_assert_eq!(&seen, &all);
 
-        let (mut owned, mut unowned) = (BTreeSet::new(), BTreeSet::new());
+        let mut owned = BTreeSet::new();
+        let mut unowned = BTreeSet::new();
         let mut next = Some(from);
         while let Some(from) = next {
             let slice = reader.read(|view| read_named(view, (from.0..u64::MAX, true), bounds)).unwrap();

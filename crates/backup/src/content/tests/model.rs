@@ -72,7 +72,9 @@ async fn damage(place: &BackupLocation, dir: &TempDir, random: &mut StdRng) {
 async fn run(seed: u64, client: &Client) -> usize {
     let dir = TempDir::new_in("/dev/shm").or_else(|_| TempDir::new()).unwrap();
     let (place, _) = BackupLocation::open(dir.path().to_str().unwrap()).unwrap();
-    let (mut random, mut made, mut pruned) = (StdRng::seed_from_u64(seed), Vec::new(), 0);
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut made = Vec::new();
+    let mut pruned = 0;
     let mut blocks = vec![1];
     for step in 2..60 {
         let wrong = [0, 0, 0, 0, 0, -8760, 8760, 30][random.random_range(0..8)];

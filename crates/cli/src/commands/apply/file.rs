@@ -216,7 +216,8 @@ fn user(path: &Path, name: &str, entry: UserEntry) -> Result<User, String> {
     if entry.keys.len() > MAX_KEYS {
         return Err(format!("it can have {MAX_KEYS} keys"));
     }
-    let (mut readable, mut unreadable) = (Vec::new(), Vec::new());
+    let mut readable = Vec::new();
+    let mut unreadable = Vec::new();
     for (id, key) in entry.keys {
         check_key_id(&id)?;
         let KeyEntry {

@@ -319,7 +319,8 @@ async fn operations_of(client: &Client, steps: &[ApplyStep]) -> Result<Vec<Opera
 /// which all gateways know the `s3_actions` and the policies of earlier steps. A step that may give a right waits for them.
 async fn carry_out(client: &Client, steps: &[ApplyStep], known_at: &mut [Instant; 2]) -> Result<(), Error> {
     let client = &client.linearizable();
-    let ([limits, policies], closes) = (known_at, steps.iter().any(|step| step.closes));
+    let [limits, policies] = known_at;
+    let closes = steps.iter().any(|step| step.closes);
     match &steps[0].action {
         Action::User(name, change @ Change::LimitS3(_)) if closes => {
             client.change_user(name, change.clone()).await?;

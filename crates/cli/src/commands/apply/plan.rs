@@ -28,8 +28,10 @@ impl Setup {
         client: &Client,
         webhooks: Option<&Webhooks>,
     ) -> Result<ApplyPlan, Failure> {
-        let (client, prune) = (&client.linearizable(), self.prune);
-        let (mut present, began) = (client.users().await?, Instant::now());
+        let client = &client.linearizable();
+        let prune = self.prune;
+        let mut present = client.users().await?;
+        let began = Instant::now();
         // A cluster that has just been formed has no users yet, so wait for the first one.
         while present.is_empty() && began.elapsed() < client.options().timeout {
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -55,10 +57,12 @@ impl Setup {
             .map(|it| &it.name)
             .filter(|name| !plan.steps.iter().any(|step| goes(step, name)));
         let names = Vec::from_iter(staying.chain(self.users.iter().map(|it| &it.name)).cloned());
-        let (now, mut room) = (client.last_change("/").await?.number(), Room::default());
+        let now = client.last_change("/").await?.number();
+        let mut room = Room::default();
         for (path, wanted) in &self.directories {
             let found = client.find(path).await?;
-            let (is_user, missing) = (|name: &str| names.iter().any(|it| it == name), Node::default());
+            let is_user = |name: &str| names.iter().any(|it| it == name);
+            let missing = Node::default();
             let present = Present {
                 path,
                 node: found.as_ref().unwrap_or(&missing),
@@ -129,7 +133,9 @@ impl Room {
         setup: &Setup,
         path: &str,
     ) -> Result<Result<(), String>, Error> {
-        let (mut new, mut at, mut taken) = (vec![path.to_owned()], path, Vec::new());
+        let mut new = vec![path.to_owned()];
+        let mut at = path;
+        let mut taken = Vec::new();
         while at != "/" {
             at = parent_of(at);
             if !self.left.contains_key(at) {
@@ -182,7 +188,8 @@ fn of_directory(
     prune: bool,
 ) -> (Vec<ApplyStep>, Result<(), (String, bool)>) {
     let Present { path, node, .. } = present;
-    let (target, mut steps) = (Some(path.into()), Vec::new());
+    let target = Some(path.into());
+    let mut steps = Vec::new();
     let step = |what: String, prunes, operations| ApplyStep {
         subject: subject.to_owned(),
         what,
@@ -208,10 +215,8 @@ fn of_directory(
         (old, wanted.quota(old), false),
         (wanted.quota(old), wanted.quota(Quota::default()), true),
     ] {
-        let (bytes, files) = (
-            to.bytes.map_or("any size".to_owned(), human),
-            to.files.map_or("any number of".to_owned(), |it| it.to_string()),
-        );
+        let bytes = to.bytes.map_or("any size".to_owned(), human);
+        let files = to.files.map_or("any number of".to_owned(), |it| it.to_string());
         let set = Operation::SetRules(SetRules {
             target: target.clone(),
             quota: Some(to),

@@ -114,7 +114,8 @@ pub(super) async fn plan(
         !is_named(user) && !minfs_sign_on::is_person(user) && !is_protected(client, &user.name)
     };
     let in_use = client.options().token.as_ref().map(Token::key);
-    let (mut is_lost, mut stores_keys) = (false, None);
+    let mut is_lost = false;
+    let mut stores_keys = None;
     for wanted in &setup.users {
         let found = present.iter().find(|user| user.name == wanted.name);
         let mut own = of_user(client, wanted, found, &mut is_lost).await?;
@@ -153,7 +154,8 @@ pub(super) async fn plan(
             }
             checked = checked.and(stores_keys.clone().unwrap_or(Ok(())));
         }
-        let (subject, field) = (format!("user {}", wanted.name), format!("users.{}", wanted.name));
+        let subject = format!("user {}", wanted.name);
+        let field = format!("users.{}", wanted.name);
         if checked.is_err() {
             own.retain(|step| step.closes && !is_protected(client, &wanted.name));
         }
@@ -193,7 +195,8 @@ async fn of_user(
     found: Option<&User>,
     is_lost: &mut bool,
 ) -> Result<Vec<ApplyStep>, Error> {
-    let (name, nobody) = (wanted.name.as_str(), User::default());
+    let name = wanted.name.as_str();
+    let nobody = User::default();
     let new = NewUser {
         uid: wanted.uid,
         groups: wanted.groups.clone().unwrap_or_default(),
@@ -251,7 +254,8 @@ async fn of_user(
 /// the grants change, and added afterwards, so that she never has a right that both the old and the new state lack.
 fn of_actions(wanted: &file::User, found: Option<&User>) -> Result<Vec<ApplyStep>, String> {
     let old = found.map(|user| user.s3_actions.clone()).unwrap_or_default();
-    let (mut common, mut new) = (old.clone(), old.clone());
+    let mut common = old.clone();
+    let mut new = old.clone();
     for (bucket, ActionList(list)) in &wanted.s3_actions {
         let Some(list) = list else {
             new.remove(bucket);
@@ -321,16 +325,15 @@ fn check(
             user.uid, user.groups
         ));
     }
-    let (is_protected, in_use) = (
-        is_protected(client, &user.name),
-        client.options().token.as_ref().map(Token::key),
-    );
+    let is_protected = is_protected(client, &user.name);
+    let in_use = client.options().token.as_ref().map(Token::key);
     steps.retain(|step| match &step.action {
         Action::User(_, Change::Revoke(path)) => !(is_protected && path == "/"),
         Action::User(_, Change::DeleteKey(id)) => in_use != Some(id),
         _ => true,
     });
-    let (mut grants, mut keys) = (user.grants.len(), user.keys.len());
+    let mut grants = user.grants.len();
+    let mut keys = user.keys.len();
     for step in steps.iter() {
         match &step.action {
             Action::User(_, Change::DeleteKey(_)) if prune => keys -= 1,
@@ -352,10 +355,11 @@ fn check(
     } else {
         "--prune removes those that the file does not name"
     };
-    match grants <= MAX_GRANTS && keys <= MAX_KEYS {
-        true => Ok(()),
-        false => Err(format!(
+    if grants <= MAX_GRANTS && keys <= MAX_KEYS {
+        Ok(())
+    } else {
+        Err(format!(
             "it can have {MAX_GRANTS} grants and {MAX_KEYS} keys: {advice}"
-        )),
+        ))
     }
 }

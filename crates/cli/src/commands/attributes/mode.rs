@@ -113,9 +113,10 @@ impl Value {
             _ => None,
         });
         let bits = bits.try_fold(0, |all, bit| Some(all | bit?))?;
-        Some(match text.contains('X') {
-            true => Value::BitsOrExecute(bits),
-            false => Value::Bits(bits),
+        Some(if text.contains('X') {
+            Value::BitsOrExecute(bits)
+        } else {
+            Value::Bits(bits)
         })
     }
 
@@ -152,7 +153,8 @@ mod tests {
     #[test]
     fn modes_mean_the_same_as_in_coreutils() {
         let directory = tempfile::tempdir().unwrap();
-        let (file, inner) = (directory.path().join("f"), directory.path().join("d"));
+        let file = directory.path().join("f");
+        let inner = directory.path().join("d");
         fs::write(&file, b"").unwrap();
         fs::create_dir(&inner).unwrap();
         for text in MODES.split_whitespace() {

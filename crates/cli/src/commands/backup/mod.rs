@@ -244,9 +244,11 @@ impl Backups<'_> {
     ) -> Result<Exit, Failure> {
         let (place, name) = self.open(Some(backup)).await?;
         let place = place.at(at.as_deref(), name.as_deref())?;
-        let (manifest, progress) = (choose(out, &place, name).await?, Progress::new(out));
+        let manifest = choose(out, &place, name).await?;
+        let progress = Progress::new(out);
         let (report, names, refused) = place.extract(&manifest, extraction, &self.job(&progress)).await?;
-        let (bytes, rate) = (amount(report.bytes), progress.finish(report.bytes));
+        let bytes = amount(report.bytes);
+        let rate = progress.finish(report.bytes);
         let line = format!(
             "{}: extracted {names} files, directories and links; {bytes} {rate}",
             manifest.name
@@ -261,7 +263,8 @@ impl Backups<'_> {
 
     async fn repair(&self, out: &mut Output, backup: Option<String>) -> Result<Exit, Failure> {
         let (place, name) = self.open(backup).await?;
-        let (manifest, progress) = (choose(out, &place, name).await?, Progress::new(out));
+        let manifest = choose(out, &place, name).await?;
+        let progress = Progress::new(out);
         let report = place
             .repair(
                 &manifest,
@@ -269,13 +272,16 @@ impl Backups<'_> {
                 &self.job(&progress),
             )
             .await?;
-        let (name, blocks, rate) = (&manifest.name, report.blocks, progress.finish(report.bytes));
-        let line = match blocks == 0 && report.damage.is_empty() {
-            true => format!("{name}: the cluster has lost none of its blocks"),
-            false => format!(
+        let name = &manifest.name;
+        let blocks = report.blocks;
+        let rate = progress.finish(report.bytes);
+        let line = if blocks == 0 && report.damage.is_empty() {
+            format!("{name}: the cluster has lost none of its blocks")
+        } else {
+            format!(
                 "{name}: restored {blocks} blocks, {} {rate}",
                 amount(report.bytes)
-            ),
+            )
         };
         let fields = json!({"restored_blocks": blocks, "restored_bytes": report.bytes, "degraded_blocks": report.degraded});
         let lines = Vec::from_iter([line].into_iter().chain(report.warning()));
@@ -290,7 +296,8 @@ impl Backups<'_> {
         dry_run: bool,
     ) -> Result<Exit, Failure> {
         let place = self.only_place(place).await?;
-        let (Outdated { mut names, reasons }, mut freed) = (place.outdated(keep).await?, 0);
+        let Outdated { mut names, reasons } = place.outdated(keep).await?;
+        let mut freed = 0;
         reasons.iter().for_each(|why| out.remark(printable(why)));
         if !dry_run {
             let deleted = place.delete_all(self.client, &names).await?;
@@ -302,13 +309,14 @@ impl Backups<'_> {
         }
         let done = if dry_run { "would be deleted" } else { "is deleted" };
         names.iter().for_each(|name| out.line(format!("{name} {done}")));
-        match dry_run {
-            true => out.summary(counted(names.len(), "backup", "backups") + " would be deleted"),
-            false => out.summary(format!(
+        if dry_run {
+            out.summary(counted(names.len(), "backup", "backups") + " would be deleted");
+        } else {
+            out.summary(format!(
                 "{} deleted; {} are freed",
                 counted(names.len(), "backup is", "backups are"),
                 amount(freed)
-            )),
+            ));
         }
         Ok(Exit::Ok)
     }

@@ -100,7 +100,8 @@ async fn verify_node(client: &Client, addr: &str) -> Result<Verified, String> {
     };
     let mut answer = ask(true).await?;
     let wanted = answer.begun;
-    let (mut read, mut since) = (None, Instant::now());
+    let mut read = None;
+    let mut since = Instant::now();
     loop {
         if let Some(verification) = answer.last.take_if(|last| last.number >= wanted) {
             let hashes = hashes(&answer, Some(&verification));

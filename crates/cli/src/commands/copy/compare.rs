@@ -91,13 +91,15 @@ impl Comparison<'_> {
             pair.to.list(copying.target.client())
         )?;
         let mut here: BTreeMap<_, _> = here.into_iter().collect();
-        let (mut plan, mut below) = (SyncPlan::default(), Vec::new());
+        let mut plan = SyncPlan::default();
+        let mut below = Vec::new();
         for (name, new) in there {
             let way = copying.filter.below(&pair.way, &name);
             if copying.filter.excludes(&way, kind_of(&new)) {
                 continue;
             }
-            let (from, to) = (pair.from.child(&name), pair.to.child(&name));
+            let from = pair.from.child(&name);
+            let to = pair.to.child(&name);
             match (new, here.remove(&name).transpose()) {
                 (Err(failure), _) | (_, Err(failure)) => plan.problems.failed.push((from.shown(), failure)),
                 // Skip a pipe, socket or device only if one side is local. Inside the cluster, the MetaServers can copy
@@ -125,7 +127,8 @@ impl Comparison<'_> {
             }
         }
         for (name, old) in here.into_iter().filter(|_| self.delete) {
-            let (to, way) = (pair.to.child(&name), copying.filter.below(&pair.way, &name));
+            let to = pair.to.child(&name);
+            let way = copying.filter.below(&pair.way, &name);
             match self.unprotected(to.clone(), old, &way).await {
                 Ok((deletes, _)) => plan.deletes.extend(deletes),
                 Err(failure) if failure.is_cluster_unavailable() => return Err(failure),
@@ -152,7 +155,9 @@ impl Comparison<'_> {
         if protects && filter.excludes(way, kind_of(&old)) {
             return Ok((Vec::new(), false));
         }
-        let (old, mut deletes, mut is_all) = (old?, Vec::new(), true);
+        let old = old?;
+        let mut deletes = Vec::new();
+        let mut is_all = true;
         if protects && old.kind == Kind::Directory {
             let directory = to.entered(&old);
             for (name, found) in directory.list(self.copying.target.client()).await? {
@@ -199,8 +204,8 @@ impl Comparison<'_> {
                 });
             }
             (Kind::Directory, _) | (_, Kind::Directory) | (Kind::File, Kind::Special) => {
-                let why = match self.delete {
-                    true => match self.unprotected(to.clone(), Ok(old), &way).await {
+                let why = if self.delete {
+                    match self.unprotected(to.clone(), Ok(old), &way).await {
                         Ok((deletes, true)) => {
                             plan.deletes.extend(deletes);
                             return plan
@@ -209,8 +214,9 @@ impl Comparison<'_> {
                         }
                         Ok((_, false)) => "it has what is excluded",
                         Err(failure) => return plan.problems.failed.push((to.shown(), failure)),
-                    },
-                    false => "--delete replaces it",
+                    }
+                } else {
+                    "--delete replaces it"
                 };
                 let message = format!("{} has another type ({why})", to.shown());
                 let failure = Error::AlreadyExists(message).into();
@@ -254,10 +260,8 @@ impl Comparison<'_> {
             Location::Remote(_) => Ok(found.md5.clone()),
         };
         // An unreadable destination file counts as different, so it is replaced.
-        let (new, old) = (
-            digest(self.copying.source, from, new).await?,
-            digest(self.copying.target, to, old).await.unwrap_or_default(),
-        );
+        let new = digest(self.copying.source, from, new).await?;
+        let old = digest(self.copying.target, to, old).await.unwrap_or_default();
         Ok(!new.is_empty() && new.eq_ignore_ascii_case(&old))
     }
 

@@ -81,12 +81,14 @@ impl Cp {
             return Err(Failure::Usage("nothing to copy".to_string()));
         };
         let source = self.at.client(client).await?;
-        let (sources, mut to) = (expand(&source, sources).await?, PathArgument::parse(to)?);
+        let sources = expand(&source, sources).await?;
+        let mut to = PathArgument::parse(to)?;
         if to.location.is_local() && sources.iter().any(|from| remote_path(from).is_none()) {
             let message = format!("at least one path must be in the cluster: write it as {REMOTE}/path");
             return Err(Failure::Usage(message));
         }
-        let (source, target) = (self.at_once.transfers(&source), self.at_once.transfers(client));
+        let source = self.at_once.transfers(&source);
+        let target = self.at_once.transfers(client);
         let there = to.location.stat_followed(client).await?;
         match (&there, &sources[..]) {
             (Some(there), _) if there.kind == Kind::Directory => {
@@ -106,29 +108,34 @@ impl Cp {
                 return Err(Failure::Usage(message));
             }
         }
-        let existing = match self.no_clobber {
-            true => Existing::Keep,
-            false => Existing::Replace,
+        let existing = if self.no_clobber {
+            Existing::Keep
+        } else {
+            Existing::Replace
         };
         let mut copying = Copying::new(&source, &target, existing, self.at_once, Progress::new(out));
         copying.filter = self.patterns.filter()?;
         if self.archive {
             copying = copying.archiving();
         }
-        let (mut report, mut tasks, mut made) = (Report::default(), VecDeque::new(), HashMap::new());
-        let (there, recursive) = (there.map(|there| there.kind), self.recursive || self.archive);
+        let mut report = Report::default();
+        let mut tasks = VecDeque::new();
+        let mut made = HashMap::new();
+        let there = there.map(|there| there.kind);
+        let recursive = self.recursive || self.archive;
         for typed in &sources {
             let planned = async {
                 copying
                     .plan(&PathArgument::parse(typed)?, &to, there, recursive)
                     .await
             };
-            match planned
-                .await
-                .and_then(|task| match copying.filter.excludes(&task.way, task.found.kind) {
-                    true => Ok(None),
-                    false => unless_repeated(task, &mut made, out),
-                }) {
+            match planned.await.and_then(|task| {
+                if copying.filter.excludes(&task.way, task.found.kind) {
+                    Ok(None)
+                } else {
+                    unless_repeated(task, &mut made, out)
+                }
+            }) {
                 Ok(task) => tasks.extend(task),
                 Err(failure) => report.fail(typed.to_string_lossy().into_owned(), &failure),
             }
@@ -153,7 +160,8 @@ fn unless_repeated(
             Ok(None)
         }
         Some((earlier, kind)) if *kind != Kind::Directory && task.found.kind != Kind::Directory => {
-            let (to, earlier) = (task.to.shown(), earlier.shown());
+            let to = task.to.shown();
+            let earlier = earlier.shown();
             Err(Error::AlreadyExists(format!("{to} is already the copy of {earlier}")).into())
         }
         Some(_) | None => {
@@ -174,10 +182,12 @@ impl Copying<'_> {
         recursive: bool,
     ) -> Result<Task, Failure> {
         // With -r, a link is copied as a link. With a slash at its end, the path means the directory behind it.
-        let (client, follow) = (self.source.client(), !recursive || from.directory);
-        let (mut source, found) = match follow {
-            true => (from.location.clone(), from.location.stat_followed(client).await?),
-            false => (from.location.itself(), from.location.itself().stat(client).await?),
+        let client = self.source.client();
+        let follow = !recursive || from.directory;
+        let (mut source, found) = if follow {
+            (from.location.clone(), from.location.stat_followed(client).await?)
+        } else {
+            (from.location.itself(), from.location.itself().stat(client).await?)
         };
         let found = found.ok_or_else(|| source.missing())?;
         let directory = found.kind == Kind::Directory;
@@ -223,9 +233,10 @@ impl Copying<'_> {
             Location::Local(local) if directory => self.progress.expect_tree(local.path()),
             Location::Local(_) | Location::Remote(_) => self.progress.expect(found.size),
         }
-        let way = match from.content {
-            true => String::new(),
-            false => self.filter.below("", &from.location.name()),
+        let way = if from.content {
+            String::new()
+        } else {
+            self.filter.below("", &from.location.name())
         };
         Ok(Task::new(source, target, found, there).by(way))
     }

@@ -152,16 +152,16 @@ impl Copying<'_> {
     }
 
     async fn link(&self, task: &Task) -> Result<Done, Failure> {
-        let (link, owners, replace) = (task.found.clone(), self.owners, !self.keeps_existing());
+        let link = task.found.clone();
+        let owners = self.owners;
+        let replace = !self.keeps_existing();
         let made = match &task.to {
             Location::Local(local) => {
                 blocking(local, move |it| local_tree::make_link(it, &link, owners, replace)).await?
             }
             Location::Remote(place) => {
-                let (client, create) = (
-                    self.target.client(),
-                    self.creation(place, RemoteKind::Symlink, &link),
-                );
+                let client = self.target.client();
+                let create = self.creation(place, RemoteKind::Symlink, &link);
                 match client.change(Operation::Create(create.clone())).await {
                     Err(Error::AlreadyExists(_)) if replace => replace_by_link(client, &place.path, create)
                         .await
@@ -212,7 +212,8 @@ impl Copying<'_> {
             }
         };
         for (name, found) in entries {
-            let (from, to) = (task.from.child(&name), task.to.child(&name));
+            let from = task.from.child(&name);
+            let to = task.to.child(&name);
             let way = self.filter.below(&task.way, &name);
             match found {
                 _ if self.filter.excludes(&way, kind_of(&found)) => (),
@@ -224,7 +225,8 @@ impl Copying<'_> {
             }
         }
         if rest.is_some() {
-            let (from, to) = (task.from.clone(), task.to.clone());
+            let from = task.from.clone();
+            let to = task.to.clone();
             let same = Task::new(from, to, task.found.clone(), task.there.clone()).by(task.way.clone());
             done.below.push(Task { rest, ..same });
         }

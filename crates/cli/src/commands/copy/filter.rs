@@ -114,9 +114,10 @@ impl Patterns {
 /// Reads a file of patterns, or stdin for `-`. Like file names, patterns need not be valid UTF-8.
 fn read(file: &OsString) -> io::Result<String> {
     let mut bytes = Vec::new();
-    match file == "-" {
-        true => drop(crate::shared::stdin::for_data()?.read_to_end(&mut bytes)?),
-        false => bytes = std::fs::read(home::expand(file))?,
+    if file == "-" {
+        drop(crate::shared::stdin::for_data()?.read_to_end(&mut bytes)?);
+    } else {
+        bytes = std::fs::read(home::expand(file))?;
     }
     match bytes.as_slice() {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => text_file::decode(&bytes).map_err(io::Error::other),
@@ -164,9 +165,10 @@ impl Filter {
     /// Appends `name` to the path `way`. If the filter has no rules, the path is never used, so this returns an empty
     /// string to save memory.
     pub(super) fn below(&self, way: &str, name: &str) -> String {
-        match self.is_empty() {
-            true => String::new(),
-            false => format!("{way}/{name}"),
+        if self.is_empty() {
+            String::new()
+        } else {
+            format!("{way}/{name}")
         }
     }
 
@@ -183,9 +185,10 @@ impl Rule {
     fn new(pattern: &str, includes: bool, wildcards: bool) -> Result<Self, String> {
         let directory = pattern.strip_suffix('/').filter(|rest| !rest.is_empty());
         let pattern = directory.unwrap_or(pattern);
-        let regex = match wildcards {
-            true => translate(pattern, ".*")?,
-            false => regex::escape(pattern),
+        let regex = if wildcards {
+            translate(pattern, ".*")?
+        } else {
+            regex::escape(pattern)
         };
         let above = if pattern.starts_with('/') || pattern.starts_with("**") {
             ""

@@ -38,7 +38,9 @@ impl Copying<'_> {
     }
 
     async fn copy_tree(&self, from: &str, to: &TreePath, way: &str) -> Result<Done, Failure> {
-        let (replaces, merges, filter) = (!self.keeps_existing(), self.archive, &self.filter);
+        let replaces = !self.keeps_existing();
+        let merges = self.archive;
+        let filter = &self.filter;
         let includes = |step: &Step| {
             let below = step.from.path[from.len()..].trim_start_matches('/');
             !filter.excludes(&filter.below(way, below), Kind::of_node(step.pair.node()))
@@ -53,7 +55,8 @@ impl Copying<'_> {
         (plan.at, plan.includes) = (at, &includes);
         let mut done = Done::default();
         let count = |step: &Step| {
-            let (node, is_copied) = (step.pair.node(), step.effect() == Action::Create);
+            let node = step.pair.node();
+            let is_copied = step.effect() == Action::Create;
             if is_copied {
                 self.progress
                     .detail(|| format!("copied {REMOTE}{}", step.to.path));

@@ -38,11 +38,12 @@ pub(super) async fn blocking<T: Send + 'static>(
 
 /// Returns the attributes of the entry at `local`, or `None` if it does not exist.
 pub(super) fn stat(local: &LocalPath) -> io::Result<Option<EntryInfo>> {
-    let found = match local.is_root() {
-        true => fs::stat(local.path()).map(found_of).map_err(io::Error::from),
-        false => local
+    let found = if local.is_root() {
+        fs::stat(local.path()).map(found_of).map_err(io::Error::from)
+    } else {
+        local
             .open_parent()
-            .and_then(|(directory, name)| stat_in(directory, name)),
+            .and_then(|(directory, name)| stat_in(directory, name))
     };
     match found {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -169,9 +170,10 @@ fn open_for_attributes(local: &LocalPath, kind: Kind) -> io::Result<(File, u32)>
 /// links, since those may be outside the tree.
 fn mode_of(file: &File, kind: Kind) -> io::Result<u32> {
     let there = file.metadata()?;
-    match Kind::of(there.file_type()) == kind && (there.is_dir() || there.nlink() <= 1) {
-        true => Ok(there.mode() & 0o7777),
-        false => Err(io::Error::other("something else has taken its place")),
+    if Kind::of(there.file_type()) == kind && (there.is_dir() || there.nlink() <= 1) {
+        Ok(there.mode() & 0o7777)
+    } else {
+        Err(io::Error::other("something else has taken its place"))
     }
 }
 
@@ -185,9 +187,10 @@ fn let_owner_read(local: &LocalPath, kind: Kind) -> io::Result<u32> {
 
     let (directory, name) = local.open_parent()?;
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let handle = File::from(match local.is_root() {
-        true => directory,
-        false => fs::openat(directory, name, flags, Mode::empty())?,
+    let handle = File::from(if local.is_root() {
+        directory
+    } else {
+        fs::openat(directory, name, flags, Mode::empty())?
     });
     let had = mode_of(&handle, kind)?;
     let more = if kind == Kind::Directory { OWNER } else { 0o400 };
@@ -231,7 +234,8 @@ pub(super) fn delete(local: &LocalPath, kind: Kind) -> Result<(), Failure> {
         Kind::Directory => Step::Empty,
         Kind::File | Kind::Symlink | Kind::Special => Step::Remove(AtFlags::empty()),
     };
-    let (mut steps, mut result) = (vec![(local.clone(), first_step(kind))], Ok(()));
+    let mut steps = vec![(local.clone(), first_step(kind))];
+    let mut result = Ok(());
     while let Some((local, step)) = steps.pop() {
         let done = match step {
             Step::Empty => {

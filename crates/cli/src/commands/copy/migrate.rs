@@ -47,7 +47,9 @@ pub(crate) struct Migrate {
 
 impl Migrate {
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
-        let (jobs, bandwidth, replace) = (Some(self.jobs), self.bandwidth, self.replace);
+        let jobs = Some(self.jobs);
+        let bandwidth = self.bandwidth;
+        let replace = self.replace;
         let at_once = AtOnce { jobs, bandwidth };
         let path = clean(&self.path)?;
         let options = Options {
@@ -68,10 +70,8 @@ impl Migrate {
             read_back: true,
             ..source.clone()
         };
-        let (source, target) = (
-            at_once.bandwidth.limit(Files::new(old, source)),
-            Files::new(client.clone(), target),
-        );
+        let source = at_once.bandwidth.limit(Files::new(old, source));
+        let target = Files::new(client.clone(), target);
         let existing = Existing::Compare { replace };
         let copying = Copying {
             inside: false,
@@ -114,7 +114,8 @@ impl Copying<'_> {
             read.fetch_add(bytes, Ordering::Relaxed);
             moved(bytes);
         };
-        let (from, to) = (&from.path, &to.path);
+        let from = &from.path;
+        let to = &to.path;
         let same = match there.kind {
             Kind::Symlink => Some(false),
             _ => self.target.is_copy(to, self.source, from, &count).await?,

@@ -92,10 +92,8 @@ pub(crate) struct Sync {
 
 impl Sync {
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
-        let (from, to) = (
-            PathArgument::parse(&self.source)?,
-            PathArgument::parse(&self.destination)?,
-        );
+        let from = PathArgument::parse(&self.source)?;
+        let to = PathArgument::parse(&self.destination)?;
         if from.location.is_local() && to.location.is_local() {
             let message = format!("one of the directories must be in the cluster: write it as {REMOTE}/path");
             return Err(Failure::Usage(message));
@@ -112,7 +110,8 @@ impl Sync {
         )
         .archiving();
         copying.filter = self.patterns.filter()?;
-        let (mut from, to) = (from.location, to.location);
+        let mut from = from.location;
+        let to = to.location;
         let new = from.stat_followed(source.client()).await?;
         let new = new.ok_or_else(|| from.missing())?;
         if new.kind != Kind::Directory {
@@ -165,9 +164,10 @@ impl Sync {
                 ..SyncPlan::default()
             },
         };
-        match self.dry_run {
-            true => Ok(show(out, plan)),
-            false => Ok(perform(copying, out, plan).await),
+        if self.dry_run {
+            Ok(show(out, plan))
+        } else {
+            Ok(perform(copying, out, plan).await)
         }
     }
 
@@ -253,7 +253,8 @@ async fn perform(copying: Copying<'_>, out: &mut Output, plan: SyncPlan) -> Exit
 
 /// Deletes `entries` recursively, and returns how many of them were deleted.
 async fn delete_all(copying: &Copying<'_>, entries: Vec<(Location, Kind)>, report: &mut Report) -> u64 {
-    let (mut deleted, mut remote) = (0, Vec::new());
+    let mut deleted = 0;
+    let mut remote = Vec::new();
     for (location, kind) in entries {
         copying
             .progress

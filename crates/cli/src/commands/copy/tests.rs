@@ -14,8 +14,10 @@ use crate::shared::progress::tests::Terminal;
 
 #[tokio::test]
 async fn all_files_are_expected_while_the_first_one_is_copied() {
-    let (cluster, root) = (Cluster::default(), TempDir::new().unwrap());
-    let (server, data) = (cluster.serve(), DataServer::start_for(&cluster, 3));
+    let cluster = Cluster::default();
+    let root = TempDir::new().unwrap();
+    let server = cluster.serve();
+    let data = DataServer::start_for(&cluster, 3);
     let local = root.path().join("t");
     fs::create_dir_all(local.join("below")).unwrap();
     for name in ["a", "b", "below/c"] {
@@ -38,7 +40,8 @@ async fn all_files_are_expected_while_the_first_one_is_copied() {
         )
     };
     let typed = |path: &OsString| PathArgument::parse(path).unwrap();
-    let (here, there) = (local.into_os_string(), OsString::from("minfs:/t"));
+    let here = local.into_os_string();
+    let there = OsString::from("minfs:/t");
     let back = root.path().join("back").into_os_string();
     for (from, to) in [(&here, &there), (&there, &back)] {
         let bar = Terminal::default().bar();

@@ -106,7 +106,8 @@ pub(super) async fn read_all(
     let mut content = ReadSummary::default();
     while let Some((page, _)) = pages.next(client).await? {
         let verified = page.problems.iter().map(async |file| {
-            let ((target, at), name) = (place_of(file), label(&FileReport::from(file)));
+            let (target, at) = place_of(file);
+            let name = label(&FileReport::from(file));
             progress.name(&printable(&name));
             (file, verifier.verify(target, at, &name, &read).await)
         });
@@ -128,7 +129,8 @@ async fn await_reports(client: &Client, addresses: &BTreeSet<String>) -> Result<
     let begun = Instant::now();
     while !addresses.is_empty() && begun.elapsed() < REPORT_TIMEOUT {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        let (waited, servers) = (begun.elapsed(), client.upkeep().await?.data_servers);
+        let waited = begun.elapsed();
+        let servers = client.upkeep().await?.data_servers;
         let mut awaited = servers
             .iter()
             .filter(|server| server.alive && addresses.contains(&server.addr));

@@ -60,7 +60,8 @@ impl Fsck {
         if self.allow_mass_delete {
             return allow_mass_delete(client, out).await;
         }
-        let (path, max_problems) = (self.path.as_deref(), self.max_problems);
+        let path = self.path.as_deref();
+        let max_problems = self.max_problems;
         let below = path.unwrap_or_default();
         let begun = Instant::now();
         let mut result = view::check_files(client, below, max_problems).await?;
@@ -134,7 +135,8 @@ impl Fsck {
                 });
             }
             if let Some(coded) = crate::commands::erasure::coded(client).await {
-                let (bytes, shards) = (coded.coded_bytes, coded.shard_bytes);
+                let bytes = coded.coded_bytes;
+                let shards = coded.shard_bytes;
                 out.line(format!(
                     "erasure-coded in the whole cluster: {bytes} bytes, in {shards} bytes of shards"
                 ));
@@ -156,7 +158,8 @@ impl Fsck {
 async fn upkeep(client: &Client, begun: Instant, are_whole: bool) -> Result<GetUpkeepResponse, Failure> {
     let asked = Instant::now();
     loop {
-        let (age, upkeep) = (begun.elapsed(), client.upkeep().await?);
+        let age = begun.elapsed();
+        let upkeep = client.upkeep().await?;
         let is_new = upkeep
             .fsck_ms_ago
             .is_none_or(|ms| Duration::from_millis(ms) < age);

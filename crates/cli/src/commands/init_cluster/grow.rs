@@ -89,7 +89,9 @@ impl Former {
     /// Reads the server ids, settings and S3 key from the data directories of a `minfs server`. That server may still
     /// be running.
     pub fn read(dirs: &[PathBuf]) -> Result<Former, Failure> {
-        let (mut disks, mut states, mut labels) = (Vec::new(), Vec::new(), Vec::new());
+        let mut disks = Vec::new();
+        let mut states = Vec::new();
+        let mut labels = Vec::new();
         for dir in dirs {
             let dir = dir.canonicalize().map_err(|error| local_failure(dir, error))?;
             if dir
@@ -110,7 +112,8 @@ impl Former {
             states.extend(value_of(&identity, "name").map(|name| (name, Some(dir.clone()))));
             disks.push((dir, id.trim().to_owned()));
         }
-        let (home, set) = (disks[0].0.clone(), &labels[0]);
+        let home = disks[0].0.clone();
+        let set = &labels[0];
         let agrees = |other: &Value| {
             ["id", "recoveries"]
                 .iter()
@@ -154,16 +157,15 @@ impl Former {
             .iter()
             .find_map(|(dir, _)| scheme_in(&dir.join("blocks/blocks")))?;
         let room = self.disks.len().min(scheme.parity()) + further * disks.min(scheme.parity());
-        Some(match room >= scheme.width() {
-            true => {
-                format!("Erasure coding with {scheme} fits these hosts: the shards move there by themselves.")
-            }
-            false => format!(
+        Some(if room >= scheme.width() {
+            format!("Erasure coding with {scheme} fits these hosts: the shards move there by themselves.")
+        } else {
+            format!(
                 "warning: erasure coding with {scheme} does not fit these hosts, because one of them would have more than {} of the \
                  {} shards of a block. Coded files do not survive the loss of a host until you choose a scheme that `minfs erasure` lists",
                 scheme.parity(),
                 scheme.width()
-            ),
+            )
         })
     }
 
@@ -206,7 +208,8 @@ impl Former {
     /// Writes the systemd units and certificates for the existing servers into `dir`, the first host's output
     /// directory. Returns the names of the units.
     pub fn write_servers(&self, plan: &ClusterLayout<'_>, dir: &Path) -> Result<Vec<String>, Failure> {
-        let (mut units, host) = (Vec::new(), plan.hosts[0].address.trim_matches(['[', ']']));
+        let mut units = Vec::new();
+        let host = plan.hosts[0].address.trim_matches(['[', ']']);
         let issue = |role, name: &str| {
             plan.issue(
                 role,
@@ -223,7 +226,8 @@ impl Former {
                 .parent()
                 .filter(|top| minfs_daemon::at_rest::data_in(top) == disk)
                 .unwrap_or(disk);
-            let (disk, name) = (disk.display(), format!("{name}.service"));
+            let disk = disk.display();
+            let name = format!("{name}.service");
             let own = format!(
                 "[Service]\nExecStart=\nExecStart=/usr/bin/{command}\nProtectHome=read-only\nReadWritePaths={disk}\n"
             );
@@ -234,7 +238,8 @@ impl Former {
             )
         };
         for (name, disk, offset) in self.running() {
-            let (data, port) = (disk.join("meta"), addresses::META_SERVER + offset);
+            let data = disk.join("meta");
+            let port = addresses::META_SERVER + offset;
             let options = format!("--node-id {name} --port {port} --data-dir {}", data.display());
             issue(Role::MetaServer, name)?;
             unit(

@@ -133,9 +133,10 @@ pub(crate) async fn run(client: &Client, out: &mut Output, command: NodeCommand)
                 ..ChangeMembersRequest::default()
             };
             change(client, request, wait, |members| is_gone(members, &name)).await?;
-            let done = match wait.no_wait {
-                true => "is being removed",
-                false => "is no member any more; its data directory can be deleted",
+            let done = if wait.no_wait {
+                "is being removed"
+            } else {
+                "is no member any more; its data directory can be deleted"
             };
             report(out, &name, "removed", done)
         }
@@ -261,7 +262,9 @@ async fn list(client: &Client, out: &mut Output) -> Result<Exit, Failure> {
     let mut lines = vec![["NODE", "STATE", "GRPC", "RAFT", "REACHABLE", "RELEASE"].map(str::to_owned)];
     for member in &members {
         let (reachable, release) = member.release.as_deref().map_or(("no", "-"), |it| ("yes", it));
-        let (name, grpc, raft) = (&member.name, &member.grpc, &member.raft);
+        let name = &member.name;
+        let grpc = &member.grpc;
+        let raft = &member.raft;
         lines.push([name, state(member), grpc, raft, reachable, release].map(printable));
     }
     out.table(&lines);

@@ -65,9 +65,10 @@ pub(crate) async fn safe_to_stop(
             "node": node, "servers": servers, "safe": safe, "readable": readable, "problems": problems, "warnings": warnings,
         }));
     } else {
-        out.line(printable(&match safe {
-            true => format!("{shown} can be stopped"),
-            false => format!("do not stop {shown}:"),
+        out.line(printable(&if safe {
+            format!("{shown} can be stopped")
+        } else {
+            format!("do not stop {shown}:")
         }));
         problems
             .iter()
@@ -153,10 +154,10 @@ fn for_maintenance(group: &ServerGroup, out: &Output, begins: bool) -> Result<Ve
             _ => ids.push(id.clone()),
         }
     }
-    match ids.is_empty() {
-        true => Err(Error::FailedPrecondition(
+    if ids.is_empty() {
+        return Err(Error::FailedPrecondition(
             "no DataServer there can have a maintenance".to_owned(),
-        )),
-        false => Ok(ids),
+        ));
     }
+    Ok(ids)
 }

@@ -87,9 +87,10 @@ fn open_log(file: &Path) -> io::Result<Stdio> {
 /// Opens the default log file. If that fails, prints a warning and discards the log, because a missing log must not
 /// prevent the mount.
 fn default_log(out: &Output) -> (PathBuf, Stdio) {
-    let file = match rustix::process::geteuid().is_root() {
-        true => Some(PathBuf::from("/var/log/minfs-mount.log")),
-        false => std::env::home_dir().map(|home| home.join(".local/state/minfs/mount.log")),
+    let file = if rustix::process::geteuid().is_root() {
+        Some(PathBuf::from("/var/log/minfs-mount.log"))
+    } else {
+        std::env::home_dir().map(|home| home.join(".local/state/minfs/mount.log"))
     };
     let file = file.unwrap_or_default();
     match open_log(&file) {

@@ -145,7 +145,8 @@ async fn serve(mount: Mount, connection: Connection, out: &mut Output) -> Result
         mounted = mount.start(connection, &directory) => mounted?,
         exit = exit_of_next(&mut signals) => return Ok(exit),
     };
-    let (path, shown) = (mount.path(), directory.display().to_string());
+    let path = mount.path();
+    let shown = directory.display().to_string();
     log::info!("mounted {path} at {shown}");
     announce(out, &path, &shown);
     // If the pipe is closed, the process that started this daemon has stopped waiting for it, so unmount again.
@@ -263,8 +264,9 @@ impl From<minfs_mount::Error> for Failure {
 }
 
 async fn exit_of_next(signals: &mut StopSignals) -> Exit {
-    match signals.next().await == SignalKind::interrupt() {
-        true => Exit::Interrupted,
-        false => Exit::Terminated,
+    if signals.next().await == SignalKind::interrupt() {
+        Exit::Interrupted
+    } else {
+        Exit::Terminated
     }
 }

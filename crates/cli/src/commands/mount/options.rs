@@ -18,7 +18,8 @@ const NOT_FOR_US: [&str; 13] = [
 /// Stores each `-o` option in the matching field of `mount` or `connection`. A later option overrides an earlier one.
 /// Unrecognized options are passed to [`minfs_mount`], which rejects those that it does not know either.
 pub(super) fn apply(mount: &mut Mount, connection: &mut Connection) -> Result<(), Failure> {
-    let (mut servers, mut etcd) = (Vec::new(), Vec::new());
+    let mut servers = Vec::new();
+    let mut etcd = Vec::new();
     let lists = std::mem::take(&mut mount.options);
     for option in lists.iter().flat_map(|list| list.split(',')) {
         let (name, value) = option

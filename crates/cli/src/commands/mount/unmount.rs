@@ -40,7 +40,9 @@ struct Unmount {
 /// Unmounts if the program was started as `umount.fuse.minfs`, and returns an exit code in the convention of umount(8).
 /// Otherwise returns `None`.
 pub(crate) fn run_if_called(words: &[OsString]) -> Option<u8> {
-    (Path::new(words.first()?).file_name()? == "umount.fuse.minfs").then_some(())?;
+    if Path::new(words.first()?).file_name()? != "umount.fuse.minfs" {
+        return None;
+    }
     Some(match Unmount::try_parse_from(words).map(Unmount::run) {
         Ok(Ok(())) => 0,
         Ok(Err(failure)) => {

@@ -36,7 +36,8 @@ pub(super) async fn verify(
         with_history: true,
         ..CheckFilesRequest::default()
     });
-    let (mut refusal, mut is_last) = (None, false);
+    let mut refusal = None;
+    let mut is_last = false;
     while !is_last {
         let (files, servers) = match pages.next(client).await {
             Ok(Some((page, _))) => (page.problems, client.upkeep().await?.data_servers),
@@ -58,7 +59,8 @@ pub(super) async fn verify(
             .iter()
             .filter(|file| file.expected_replicas > replicas && !is_lost(file));
         let verified = lowered.map(async |file| {
-            let ((target, at), name) = (place_of(file), label(&FileReport::from(file)));
+            let (target, at) = place_of(file);
+            let name = label(&FileReport::from(file));
             progress.expect(u64::try_from(file.size).unwrap_or(0));
             progress.name(&printable(&name));
             let verified = verifier.verify(target, at, &name, &read).await;

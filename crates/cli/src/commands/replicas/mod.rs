@@ -44,7 +44,8 @@ pub(crate) struct Replicas {
 
 impl Replicas {
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
-        let (path, blocks) = (self.path.as_deref(), self.blocks);
+        let path = self.path.as_deref();
+        let blocks = self.blocks;
         if let (Some(path), Some(replicas)) = (path, self.set) {
             return set(client, out, path, replicas).await;
         }
@@ -156,7 +157,8 @@ async fn below(client: &Client, path: &str) -> Result<GetReplicationInfoResponse
             let paths = nodes.map(|node| join(&directory, &node.name));
             paths.collect::<Vec<String>>()
         };
-        let (files, directories) = (paths(Kind::File), paths(Kind::Directory));
+        let files = paths(Kind::File);
+        let directories = paths(Kind::Directory);
         let ask = |file: String| async move {
             match client.replication_info(&file).await {
                 // The file was deleted meanwhile.

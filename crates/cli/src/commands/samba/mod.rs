@@ -155,7 +155,8 @@ impl Samba {
             if !is_named && !is_default {
                 continue;
             }
-            let (name, account) = (&user.name, account_of(user));
+            let name = &user.name;
+            let account = account_of(user);
             match obstacle(user, users).map(|why| format!("{name} gets no drive: {why}")) {
                 Some(why) if is_named => return Err(Failure::Usage(why)),
                 Some(why) => out.remark(printable(&why)),
@@ -274,9 +275,10 @@ impl Samba {
         )?;
         // To Samba, an empty list of valid users means everybody.
         let names = Vec::from_iter(users.iter().cloned()).join(" ");
-        let share = match users.is_empty() {
-            true => "",
-            false => include_str!("minfs.conf"),
+        let share = if users.is_empty() {
+            ""
+        } else {
+            include_str!("minfs.conf")
         };
         let mounts = Vec::from_iter(users.iter().map(|name| format!("{MOUNTS}/{name}"))).join(" ");
         self.write(
@@ -313,15 +315,19 @@ fn next_commands(
     ]);
     commands.extend((!served.is_empty()).then(|| format!("systemctl enable --now{}", units(served))));
     // Only a restart ends the connections of a deleted user, and releases her open documents.
-    let verb = match ended.is_empty() {
-        true => "reload-or-restart",
-        false => "restart",
+    let verb = if ended.is_empty() {
+        "reload-or-restart"
+    } else {
+        "restart"
     };
     commands.push(format!("systemctl {verb} smbd"));
     // Only Samba knows who has a password. A user whose mount has not started may have the one of a predecessor.
-    commands.extend(served.iter().map(|name| match is_mounted(name) {
-        true => format!("pdbedit -u {name} >/dev/null 2>&1 || smbpasswd -a {name}"),
-        false => format!("smbpasswd -a {name}"),
+    commands.extend(served.iter().map(|name| {
+        if is_mounted(name) {
+            format!("pdbedit -u {name} >/dev/null 2>&1 || smbpasswd -a {name}")
+        } else {
+            format!("smbpasswd -a {name}")
+        }
     }));
     commands
 }

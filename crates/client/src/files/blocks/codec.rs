@@ -67,14 +67,19 @@ fn encode_all_with(
     block: &Bytes,
     crc32c: u32,
 ) -> Option<Vec<NewShard>> {
-    let (size, data) = (block.len() as u64, scheme.data());
+    let size = block.len() as u64;
+    let data = scheme.data();
     let length = scheme.part_bytes(size) as usize;
     // For each part, `checksums` gets the CRC-32C without the padding, and `padded` the CRC-32C with the padding.
-    let (mut parts, mut checksums, mut padded, mut whole) = (Vec::new(), Vec::new(), Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut checksums = Vec::new();
+    let mut padded = Vec::new();
+    let mut whole = 0;
     for index in 0..data {
         let start = block.len().min(index * length);
         let own = block.slice(start..start + unpadded(scheme, size, index));
-        let (checksum, padding) = (crc32c::crc32c(&own), vec![0; length - own.len()]);
+        let checksum = crc32c::crc32c(&own);
+        let padding = vec![0; length - own.len()];
         whole = combined(whole, checksum, own.len() as u64);
         checksums.push(checksum);
         padded.push(crc32c::crc32c_append(checksum, &padding));
@@ -84,7 +89,9 @@ fn encode_all_with(
             [&own[..], &padding].concat().into()
         });
     }
-    (whole == crc32c).then_some(())?;
+    if whole != crc32c {
+        return None;
+    }
     let rooms = |length| vec![vec![0; length]; scheme.parity()];
     let mut parity = rooms(length);
     fast.encode(&slices(&parts, 0..length), &mut mutable(&mut parity))
@@ -96,25 +103,24 @@ fn encode_all_with(
 
     // Verify the parity by decoding. Leave out as many data shards as there are parity shards, so that every parity
     // byte is used.
-    let (mut known, mut again) = (
-        Vec::from_iter(parts.iter().map(|part| Some(&part[..]))),
-        rooms(length),
-    );
+    let mut known = Vec::from_iter(parts.iter().map(|part| Some(&part[..])));
+    let mut again = rooms(length);
     known[..scheme.parity()].fill(None);
     let missing = Vec::from_iter(0..scheme.parity());
     fast.recover(&known, &missing, &mut mutable(&mut again)).ok()?;
-    again
+    if !again
         .iter()
         .zip(&padded)
         .all(|(part, expected)| crc32c::crc32c(part) == *expected)
-        .then_some(())?;
+    {
+        return None;
+    }
 
     let start = rand::random_range(0..=length.saturating_sub(SAMPLE));
     let sample = slices(&parts, start..length.min(start + SAMPLE));
-    plain
-        .verify(&sample[..data], &sample[data..])
-        .ok()?
-        .then_some(())?;
+    if !plain.verify(&sample[..data], &sample[data..]).ok()? {
+        return None;
+    }
 
     let trailer = Bytes::from(
         Trailer {
@@ -148,7 +154,8 @@ pub(in crate::files) fn decode(
     crc32c: Option<u32>,
     shards: &[Option<Bytes>],
 ) -> Option<BlockData> {
-    let (coder, part) = (coders(scheme)?.0, scheme.part_bytes(size) as usize);
+    let coder = coders(scheme)?.0;
+    let part = scheme.part_bytes(size) as usize;
     let is_whole = |shard: &&Bytes| shard.len() as u64 == scheme.shard_bytes(size);
     let mut trailers = Vec::from_iter(
         shards
@@ -190,7 +197,8 @@ pub(in crate::files) fn decode(
                     .recover(&Vec::from_iter(known), &missing, &mut mutable(&mut made))
                     .ok()?;
             }
-            let (mut made, mut block) = (made.into_iter(), BlockData::default());
+            let mut made = made.into_iter();
+            let mut block = BlockData::default();
             for (index, found) in found.iter().enumerate() {
                 block.append(found.clone().or_else(|| verified(index, made.next()?.into()))?);
             }
@@ -228,7 +236,8 @@ mod tests {
 
     #[test]
     fn changed_data_and_a_wrong_coder_are_noticed() {
-        let (scheme, block) = ("4+2".parse().unwrap(), Bytes::from(content(10_000)));
+        let scheme = "4+2".parse().unwrap();
+        let block = Bytes::from(content(10_000));
         let crc32c = crc32c::crc32c(&block);
         assert!(encode_all(scheme, &block, crc32c ^ 1).is_none());
         // A coder with the wrong matrix can decode its own parity, so only the independent sample check detects it.
@@ -247,10 +256,8 @@ mod tests {
         ];
         for (scheme, expected) in golden {
             let scheme: Scheme = scheme.parse().unwrap();
-            let (all, part) = (
-                shards(scheme, &content(100_003)),
-                scheme.part_bytes(100_003) as usize,
-            );
+            let all = shards(scheme, &content(100_003));
+            let part = scheme.part_bytes(100_003) as usize;
             let parity = all[scheme.data()..].iter().flatten();
             assert_eq!(
                 Vec::from_iter(parity.map(|shard| crc32c::crc32c(&shard[..part]))),
@@ -268,7 +275,8 @@ mod tests {
     #[test]
     fn any_loss_within_the_parity_is_decoded_and_no_other() {
         for (scheme, size) in [("2+1", 1), ("2+2", 999), ("4+2", 3), ("4+2", 4096), ("8+3", 1001)] {
-            let (scheme, block): (Scheme, _) = (scheme.parse().unwrap(), content(size));
+            let scheme: Scheme = scheme.parse().unwrap();
+            let block = content(size);
             let all = shards(scheme, &block);
             for lost in 0..1_u32 << scheme.width() {
                 let left = all.iter().enumerate();
@@ -294,7 +302,8 @@ mod tests {
 
     #[test]
     fn a_wrong_shard_counts_as_a_lost_one() {
-        let (scheme, block): (Scheme, _) = ("4+2".parse().unwrap(), content(4000));
+        let scheme: Scheme = "4+2".parse().unwrap();
+        let block = content(4000);
         for (wrong, at) in (0..6).flat_map(|wrong| [5, 1001, 1020].map(|at| (wrong, at))) {
             for lost in (0..6).filter(|lost| *lost != wrong) {
                 let mut all = shards(scheme, &block);

@@ -81,12 +81,11 @@ impl Stripe {
         moved: Movement,
     ) -> Result<Bytes, ReadFailure> {
         let size = self.scheme.shard_bytes(self.block.size);
-        let (addr, moved) = (&self.locations[index], &moved);
+        let addr = &self.locations[index];
+        let moved = &moved;
         let read_whole = |crc32c| async move {
-            let (mut read, mut shard) = (
-                self.read(index, 0..size, crc32c),
-                Vec::with_capacity(size as usize),
-            );
+            let mut read = self.read(index, 0..size, crc32c);
+            let mut shard = Vec::with_capacity(size as usize);
             read.moved = moved.clone();
             while read.left() > 0 {
                 let data = read.next_of_shard(addr, has_others).await?;
@@ -107,8 +106,11 @@ impl Stripe {
     /// Reads enough shards to decode the whole block, and verifies the result against the writer's checksum. The shards
     /// with the indexes in `suspects` are requested last.
     pub(in crate::files) async fn decode(&self, suspects: &[usize]) -> Result<BlockData, TransferError> {
-        let (width, needed, servers) = (self.scheme.width(), self.scheme.data(), &self.files.data_servers);
-        let (mut shards, mut failures) = (vec![None; width], Vec::new());
+        let width = self.scheme.width();
+        let needed = self.scheme.data();
+        let servers = &self.files.data_servers;
+        let mut shards = vec![None; width];
+        let mut failures = Vec::new();
         for round in 0..ROUNDS {
             if round > 0 {
                 tokio::time::sleep(self.files.options.pause * round).await;
@@ -120,8 +122,10 @@ impl Stripe {
                     servers.has_failed(&self.locations[*index]),
                 )
             });
-            let (mut order, mut reads) = (order.into_iter(), FuturesUnordered::new());
-            let (moved, mut silences) = (Movement::default(), 0);
+            let mut order = order.into_iter();
+            let mut reads = FuturesUnordered::new();
+            let moved = Movement::default();
+            let mut silences = 0;
             failures.clear();
             loop {
                 // Request at least one more shard: if enough shards have arrived but decoding failed, one of them is
@@ -162,15 +166,18 @@ impl Stripe {
 
     fn unreadable(&self, mut failures: Vec<(usize, ReadFailure)>) -> TransferError {
         failures.sort_by_key(|(index, _)| *index);
-        let (id, scheme, read) = (self.block.id, self.scheme, self.scheme.width() - failures.len());
+        let id = self.block.id;
+        let scheme = self.scheme;
+        let read = self.scheme.width() - failures.len();
         let lost = failures.iter().filter(|(_, failure)| failure.is_loss()).count();
-        let mut why = match read < scheme.data() {
-            true => format!(
+        let mut why = if read < scheme.data() {
+            format!(
                 "it needs {} of its {} shards, and has {read}",
                 scheme.data(),
                 scheme.width()
-            ),
-            false => "its shards do not agree".to_owned(),
+            )
+        } else {
+            "its shards do not agree".to_owned()
         };
         for (index, failure) in &failures {
             why += &format!("; shard {index} on {}: {failure}", self.locations[*index]);
@@ -215,7 +222,8 @@ impl CodedRead {
 
     /// Sends the requests for all needed shards, so that their DataServers read from disk in parallel.
     pub(super) fn request(&mut self) -> BoxFuture<'_, ()> {
-        let (locations, parts) = (&self.stripe.locations, self.parts.iter_mut());
+        let locations = &self.stripe.locations;
+        let parts = self.parts.iter_mut();
         let servers = &self.stripe.files.data_servers;
         let requests = parts
             .filter(|_| self.failed.is_empty())
@@ -225,7 +233,8 @@ impl CodedRead {
                     .await;
                 (!matches!(requested, Some(Ok(())))).then_some(*index)
             });
-        let (requests, failed) = (join_all(requests), &mut self.failed);
+        let requests = join_all(requests);
+        let failed = &mut self.failed;
         Box::pin(async move { failed.extend(requests.await.into_iter().flatten()) })
     }
 
@@ -242,8 +251,11 @@ impl CodedRead {
     /// failed, so that the block must be decoded.
     pub(super) fn next(&mut self, takes_all: bool) -> BoxFuture<'_, Option<BlockData>> {
         Box::pin(async move {
-            self.failed.is_empty().then_some(())?;
-            let (locations, count) = (&self.stripe.locations, if takes_all { usize::MAX } else { 1 });
+            if !self.failed.is_empty() {
+                return None;
+            }
+            let locations = &self.stripe.locations;
+            let count = if takes_all { usize::MAX } else { 1 };
             let reads = self.parts.iter_mut().take(count).map(|(index, read)| async move {
                 let mut data = BlockData::default();
                 while read.left() > 0 && (takes_all || data.length == 0) {

@@ -99,9 +99,10 @@ impl Files {
 
 impl BlockRead {
     pub(super) fn new(files: Arc<Files>, block: &Block, wanted: Range<u64>) -> Self {
-        match files.has_extents(block) {
-            true => Self::Patched(Box::new(PatchedRead::new(files, block, wanted))),
-            false => Self::Stored(Box::new(StoredRead::new(files, block.clone(), wanted))),
+        if files.has_extents(block) {
+            Self::Patched(Box::new(PatchedRead::new(files, block, wanted)))
+        } else {
+            Self::Stored(Box::new(StoredRead::new(files, block.clone(), wanted)))
         }
     }
 

@@ -123,15 +123,18 @@ impl PatchedRead {
 
     async fn assemble(&self, window: Range<u64>) -> Result<BlockData, TransferError> {
         let slices: Vec<Slice<'_>> = slices(&self.block, &window).collect();
-        let (fetches, connections) = (fetches(&slices), Semaphore::new(CONNECTIONS));
+        let fetches = fetches(&slices);
+        let connections = Semaphore::new(CONNECTIONS);
         let mut reads = Vec::with_capacity(fetches.len());
         for Slice { stored, bytes, .. } in &fetches {
-            let (mut read, connections) = (self.read(stored, bytes.clone()).of_layer(), &connections);
+            let mut read = self.read(stored, bytes.clone()).of_layer();
+            let connections = &connections;
             let is_small = stored.size <= CHUNK as u64;
             reads.push(async move {
-                let _connection = match is_small {
-                    true => None,
-                    false => connections.acquire().await.ok(),
+                let _connection = if is_small {
+                    None
+                } else {
+                    connections.acquire().await.ok()
                 };
                 read.rest().await
             });
@@ -189,10 +192,8 @@ fn is_sound(block: &Block) -> bool {
 fn slices<'b>(block: &'b Block, range: &Range<u64>) -> impl Iterator<Item = Slice<'b>> + use<'b> {
     let range = range.clone();
     block.extents.iter().filter_map(move |extent| {
-        let (at, end) = (
-            extent.offset.max(range.start),
-            range.end.min(extent.offset + extent.length),
-        );
+        let at = extent.offset.max(range.start);
+        let end = range.end.min(extent.offset + extent.length);
         let stored = extent.stored.as_ref().filter(|_| at < end)?;
         let start = extent.stored_offset + (at - extent.offset);
         let bytes = start..start + (end - at);

@@ -175,15 +175,17 @@ impl StoredRead {
     /// Reads all remaining bytes of the range into one `Piece`. If a replica fails, continues with another replica.
     pub(in crate::files) async fn rest(&mut self) -> Result<Piece, TransferError> {
         self.check_undisputed()?;
-        let (mut rest, servers) = (Piece::default(), self.transfer.files.data_servers.clone());
-        let turn = match self.left() > MAX_BLOCK_BYTES as u64 {
-            true => Some(
+        let mut rest = Piece::default();
+        let servers = self.transfer.files.data_servers.clone();
+        let turn = if self.left() > MAX_BLOCK_BYTES as u64 {
+            Some(
                 servers
                     .reads
                     .enter(self.left(), self.transfer.moved.clone())
                     .await,
-            ),
-            false => None,
+            )
+        } else {
+            None
         };
         while self.left() > 0 {
             let Piece { data, permit } = match self.coded {
@@ -259,9 +261,10 @@ impl StoredRead {
                 .failures
                 .iter()
                 .map(|(addr, failure)| format!("{addr}: {failure}"));
-            let why = match self.failures.is_empty() {
-                true => "no DataServer has it".to_owned(),
-                false => each.collect::<Vec<_>>().join("; "),
+            let why = if self.failures.is_empty() {
+                "no DataServer has it".to_owned()
+            } else {
+                each.collect::<Vec<_>>().join("; ")
             };
             let end = if self.failures.iter().all(|(_, failure)| failure.is_loss()) {
                 NO_REPLICA
@@ -270,9 +273,10 @@ impl StoredRead {
             };
             let why = format!("block {} cannot be read: {why}{end}", self.transfer.block.id);
             let is_mismatch = |(_, failure): &(_, ReadFailure)| matches!(failure, ReadFailure::Mismatch(_));
-            match !self.failures.is_empty() && self.failures.iter().all(is_mismatch) {
-                true => TransferError::Damaged(why),
-                false => TransferError::DataServers(why),
+            if !self.failures.is_empty() && self.failures.iter().all(is_mismatch) {
+                TransferError::Damaged(why)
+            } else {
+                TransferError::DataServers(why)
             }
         })
     }

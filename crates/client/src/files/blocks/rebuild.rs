@@ -68,7 +68,8 @@ impl Files {
         others: Vec<Delivery>,
     ) -> BoxFuture<'static, Result<Bytes, TransferError>> {
         Box::pin(async move {
-            let (id, size) = (block.id, block.size);
+            let id = block.id;
+            let size = block.size;
             if !(1..=MAX_CODED_BYTES).contains(&size) || number.whole().0 != id {
                 return Err(TransferError::DataServers(format!(
                     "{number} cannot be made of block {id}"
@@ -103,7 +104,8 @@ impl Files {
                     "block {id}: the parity is wrong: check this machine's memory"
                 ))
             };
-            let (made, servers) = (made.await?.ok_or_else(failed)?, &self.data_servers);
+            let made = made.await?.ok_or_else(failed)?;
+            let servers = &self.data_servers;
             // Send the shards one at a time, so that client requests are served in between.
             for Delivery {
                 shard: number,

@@ -113,7 +113,8 @@ impl Files {
             if let Some(sealed) = block.crc32c {
                 return Ok(sealed);
             }
-            let (id, mut sources) = (block.id, sources(block));
+            let id = block.id;
+            let mut sources = sources(block);
             let has_failed = |source: &Source<'_>| self.data_servers.has_failed(source.addr);
             if witnesses == Witnesses::Reachable && !sources.iter().all(has_failed) {
                 sources.retain(|source| !has_failed(source));
@@ -289,7 +290,9 @@ impl DataServers {
         let trailer_bytes = number
             .shard()
             .map_or(0, |shard| shard.scheme.trailer_bytes() as usize);
-        let (mut length, mut crc32c, mut tail) = (0, 0, Vec::new());
+        let mut length = 0;
+        let mut crc32c = 0;
+        let mut tail = Vec::new();
         while let Some(message) = timeout(self.stall, messages.message())
             .await
             .map_err(stalled)?

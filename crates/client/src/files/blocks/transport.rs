@@ -80,7 +80,8 @@ impl Transfer {
     /// Returns when `addr` has been silent for so long that another source should be asked.
     pub(super) fn until_silent(&self, addr: &str) -> impl Future<Output = ()> + use<> {
         // A batched call shows no progress per block, so watch the traffic from the whole DataServer as well.
-        let (moved, shared) = (self.moved.clone(), self.is_small().then(|| addr.to_owned()));
+        let moved = self.moved.clone();
+        let shared = self.is_small().then(|| addr.to_owned());
         let servers = self.files.data_servers.clone();
         async move {
             let link = shared.map(|addr| Link::to(&addr).received).unwrap_or_default();
@@ -130,15 +131,14 @@ impl Transfer {
     }
 
     pub(super) fn hangs_with(&self, addr: &str, has_another: bool) -> impl Future<Output = ()> + use<> {
-        let (servers, moved, addr) = (
-            self.files.data_servers.clone(),
-            self.moved.clone(),
-            addr.to_owned(),
-        );
+        let servers = self.files.data_servers.clone();
+        let moved = self.moved.clone();
+        let addr = addr.to_owned();
         async move {
-            match has_another {
-                true => Box::pin(servers.until_hanging(&addr, &moved)).await,
-                false => std::future::pending().await,
+            if has_another {
+                Box::pin(servers.until_hanging(&addr, &moved)).await
+            } else {
+                std::future::pending().await
             }
         }
     }
@@ -291,7 +291,8 @@ impl Transfer {
 
     /// Starts a direct read and stores it in `direct`, if the replica at `addr` can serve this block that way.
     pub(super) async fn begin_directly(&mut self, addr: &str) -> Result<(), ReadFailure> {
-        let (servers, block) = (&self.files.data_servers, &self.block);
+        let servers = &self.files.data_servers;
+        let block = &self.block;
         if self.is_small() || block.old_locations.iter().any(|old| old == addr) {
             return Ok(());
         }
@@ -309,7 +310,8 @@ impl Transfer {
     /// Requests the bytes `asked` through the gRPC stream, and returns the wanted ones. An old DataServer ignores the
     /// requested range and sends the whole block, in messages without an offset.
     async fn read_with_grpc(&self, addr: &str, asked: Range<u64>) -> Result<BlockData, ReadFailure> {
-        let (servers, Block { id, size, .. }) = (&self.files.data_servers, &self.block);
+        let servers = &self.files.data_servers;
+        let Block { id, size, .. } = &self.block;
         // Name a range even for the whole block, because only then the messages carry checksums.
         let request = ReadBlockRequest {
             block_id: *id,
@@ -323,8 +325,11 @@ impl Transfer {
         let answer = timeout(servers.stall, server.read_block(request)).await;
         let mut messages = answer.map_err(stalled)?.map_err(refused)?.into_inner();
         // `sent` is the range that the DataServer sends, and `at` is the start of its next message.
-        let (mut sent, mut at) = (0..*size, 0);
-        let (mut data, mut crc32c, mut is_proven) = (BlockData::default(), 0, true);
+        let mut sent = 0..*size;
+        let mut at = 0;
+        let mut data = BlockData::default();
+        let mut crc32c = 0;
+        let mut is_proven = true;
         while let Some(message) = timeout(servers.stall, messages.message())
             .await
             .map_err(stalled)?

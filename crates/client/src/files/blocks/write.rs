@@ -64,9 +64,10 @@ impl NotStored {
     /// Converts the failure to an error. Full disks get the same reason as when the leader refuses an allocation for
     /// lack of space.
     pub(in crate::files) fn into_refusal(self) -> TransferError {
-        match self.is_full {
-            true => Error::from(refusals::disks_full(self.error)).into(),
-            false => self.error,
+        if self.is_full {
+            Error::from(refusals::disks_full(self.error)).into()
+        } else {
+            self.error
         }
     }
 }
@@ -135,7 +136,8 @@ impl Files {
         may_move: bool,
         payload: Payload,
     ) -> Result<usize, NotStored> {
-        let (id, locations) = (block.id, block.locations.clone());
+        let id = block.id;
+        let locations = block.locations.clone();
         let too_few = self
             .data_servers
             .hangs
@@ -443,7 +445,8 @@ impl DataServers {
         let chunks = (0..data.len())
             .step_by(CHUNK)
             .map(move |at| Content::ChunkData(data.slice(at..data.len().min(at + CHUNK))));
-        let (moved, (sending, all_sent)) = (turn.moved.clone(), oneshot::channel::<()>());
+        let moved = turn.moved.clone();
+        let (sending, all_sent) = oneshot::channel::<()>();
         let mover = moved.clone();
         let messages = std::iter::once(Content::Metadata(metadata))
             .chain(chunks)
@@ -455,10 +458,8 @@ impl DataServers {
                 }
             });
         let mut server = self.connected(addr).map_err(invalid)?;
-        let (mut call, signs) = (
-            Box::pin(server.write_block(stream::iter(messages))),
-            [&moved, &link],
-        );
+        let mut call = Box::pin(server.write_block(stream::iter(messages)));
+        let signs = [&moved, &link];
         let sent = async {
             tokio::select! {
                 answer = &mut call => Some(answer),
@@ -489,16 +490,15 @@ impl DataServers {
         pieces: &[&Bytes],
         moved: &Movement,
     ) -> Result<Option<WriteBlockResponse>, Status> {
-        let (link, late) = (Link::to(addr).sent, Status::deadline_exceeded);
+        let link = Link::to(addr).sent;
+        let late = Status::deadline_exceeded;
         let connected = unless_silent(self.stall, &[&link], self.direct_writes.connect(addr)).await;
         let Some(connection) = connected.ok_or_else(|| late(self.stalled()))?? else {
             return Ok(None);
         };
         let pieces = stream::iter(Vec::from_iter(pieces.iter().map(|piece| Ok(Bytes::clone(piece)))));
-        let (sent, length) = (
-            connection.send(metadata, pieces, moved),
-            metadata.length.unwrap_or(0),
-        );
+        let sent = connection.send(metadata, pieces, moved);
+        let length = metadata.length.unwrap_or(0);
         while_moving(self.stall, length, &[moved, &link], sent)
             .await
             .map_err(late)?

@@ -51,7 +51,8 @@ impl Files {
         }: &Shards,
         payload: &Payload,
     ) -> Result<usize, NotStored> {
-        let (id, servers) = (block.id, &self.data_servers);
+        let id = block.id;
+        let servers = &self.data_servers;
         let shards = codec::encode_all(scheme, &payload.data, payload.crc32c).ok_or_else(|| {
             TransferError::Damaged(format!(
                 "block {id}: the parity is wrong: check this machine's memory"
@@ -59,7 +60,8 @@ impl Files {
         })?;
         let bytes = scheme.shard_bytes(payload.data.len() as u64) * scheme.width() as u64;
         let turn = servers.writes.enter(bytes, Movement::default()).await;
-        let (began, moved) = (tokio::time::Instant::now(), &turn.moved);
+        let began = tokio::time::Instant::now();
+        let moved = &turn.moved;
         let write = async |index: usize| {
             let number = scheme.shard(BlockId(id), index);
             let write =
@@ -77,17 +79,21 @@ impl Files {
         };
         let mut writes = FuturesUnordered::from_iter((0..scheme.width()).map(write));
         let quorum = scheme.write_quorum().max(*write_quorum as usize);
-        let (mut stored, mut failed, mut too_old, mut errors) =
-            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let mut stored = Vec::new();
+        let mut failed = Vec::new();
+        let mut too_old = Vec::new();
+        let mut errors = Vec::new();
         while scheme.width() - failed.len() >= quorum {
-            let next = match stored.is_empty() {
-                true => Some(writes.next().await),
-                false => unless_silent(STRAGGLERS.max(began.elapsed()), &[moved], writes.next()).await,
+            let next = if stored.is_empty() {
+                Some(writes.next().await)
+            } else {
+                unless_silent(STRAGGLERS.max(began.elapsed()), &[moved], writes.next()).await
             };
             match next.flatten() {
                 Some((index, Ok(()))) => stored.push(&locations[index]),
                 Some((index, Err(status))) => {
-                    let (addr, why) = (&locations[index], describe(&status));
+                    let addr = &locations[index];
+                    let why = describe(&status);
                     log::debug!("shard {index} of block {id} to {addr}: {why}");
                     errors.push(format!("{addr}: {why}"));
                     failed.push(addr.clone());

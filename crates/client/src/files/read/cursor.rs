@@ -103,7 +103,8 @@ impl AsyncSeek for Opened {
                 "a seek to a negative or too large position",
             )
         };
-        let (position, cursor) = (position.ok_or_else(invalid)?, &mut self.cursor);
+        let position = position.ok_or_else(invalid)?;
+        let cursor = &mut self.cursor;
         match position.checked_sub(cursor.position) {
             Some(skipped) if skipped <= cursor.buffer.len() as u64 => cursor.buffer.advance(skipped as usize),
             Some(_) | None => *cursor = Cursor::default(),

@@ -198,9 +198,12 @@ impl Opened {
         preserve: Preserve,
         progress: Progress<'_>,
     ) -> Result<Fetched, TransferError> {
-        let (name, local, file) = (local.path(), local.clone(), self.file.clone());
+        let name = local.path();
+        let local = local.clone();
+        let file = self.file.clone();
         if self.is_small() {
-            let (pieces, hash) = (self.whole().try_collect::<Vec<_>>().await?, self.hash());
+            let pieces = self.whole().try_collect::<Vec<_>>().await?;
+            let hash = self.hash();
             let saved = spawn_blocking(move || {
                 let temporary = TemporaryFile::beside(&local)?;
                 let hash = write_all(&mut temporary.file()?, hash, &mut pieces.into_iter())?;
@@ -235,7 +238,8 @@ impl Opened {
         progress: Progress<'f>,
     ) -> Fetching<'f> {
         Box::pin(async move {
-            let (mut blocks, hash) = (self.whole(), self.hash());
+            let mut blocks = self.whole();
+            let hash = self.hash();
             // Wait for the first block before starting the blocking task, so that many small downloads do not occupy
             // many threads.
             let first = blocks.try_next().await?;
@@ -284,9 +288,10 @@ impl Sparse {
 impl Write for Sparse {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.ends_with_hole = is_hole(bytes);
-        match self.ends_with_hole {
-            true => self.file.seek_relative(bytes.len() as i64).map(|()| bytes.len()),
-            false => self.file.write(bytes),
+        if self.ends_with_hole {
+            self.file.seek_relative(bytes.len() as i64).map(|()| bytes.len())
+        } else {
+            self.file.write(bytes)
         }
     }
 
@@ -302,13 +307,15 @@ impl Write for Sparse {
 /// Chooses the checksums that a read computes. The MD5 is slow, so it is computed in two cases only: the file has no other checksum
 /// to compare, or the caller `wants_md5` and the cluster has not stored one.
 pub(super) fn hash_for(node: &Node, wants_md5: bool) -> ContentHash {
-    let needs_md5 = match node.md5.is_empty() {
-        true => wants_md5,
-        false => node.crc32c.is_none(),
+    let needs_md5 = if node.md5.is_empty() {
+        wants_md5
+    } else {
+        node.crc32c.is_none()
     };
-    match needs_md5 {
-        true => ContentHash::with_md5(),
-        false => ContentHash::crc32c_only(),
+    if needs_md5 {
+        ContentHash::with_md5()
+    } else {
+        ContentHash::crc32c_only()
     }
 }
 

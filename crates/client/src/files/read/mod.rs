@@ -322,7 +322,8 @@ impl Opened {
     /// Returns [`TransferError::Meta`] if locating a block fails, and [`TransferError::Changed`] if the cluster has
     /// discarded the opened version.
     pub async fn seek_hole(&self, offset: u64, in_hole: bool) -> Result<Option<u64>, TransferError> {
-        let (size, mut at) = (self.node().size, offset);
+        let size = self.node().size;
+        let mut at = offset;
         while at < size {
             let page = self.file.page_at(at).await?;
             let missing = || self.file.damaged(&format!("no block has byte {at}"));

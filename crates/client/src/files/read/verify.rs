@@ -131,7 +131,8 @@ impl Verifier {
         name: &str,
         read: impl AsyncFn(u64, u64),
     ) -> Result<Verified, TransferError> {
-        let (client, file) = (self.files.client.at(at), by_name(target));
+        let client = self.files.client.at(at);
+        let file = by_name(target);
         let locate = || client.locate_one(FileToLocate::to_read(file.clone(), None), Extent::FirstPage);
         let origin = Some((client.clone(), file.clone()));
         let file = Located::new(name.to_owned(), locate().await?, origin)?;
@@ -237,9 +238,11 @@ impl Verifier {
     /// Waits until each DataServer that holds one of `replicas` has sent a new heartbeat, whose response carries the
     /// order to delete. Then waits briefly for the deletion itself.
     async fn await_heartbeats(&self, replicas: &[WrongReplica]) -> Result<(), TransferError> {
-        let (begun, mut is_heard) = (Instant::now(), false);
+        let begun = Instant::now();
+        let mut is_heard = false;
         while !is_heard && begun.elapsed() < DISCARD_TIMEOUT {
-            let (waited, servers) = (begun.elapsed(), self.files.client.upkeep().await?.data_servers);
+            let waited = begun.elapsed();
+            let servers = self.files.client.upkeep().await?.data_servers;
             let mut awaited = servers
                 .iter()
                 .filter(|server| replicas.iter().any(|it| it.address == server.addr));
@@ -258,7 +261,8 @@ impl Verifier {
         file: &Located,
         read: &impl AsyncFn(u64, u64),
     ) -> Result<Findings, TransferError> {
-        let (name, size) = (&file.name, file.node.size);
+        let name = &file.name;
+        let size = file.node.size;
         let has_checksum = file.node.crc32c.is_some() || !file.node.md5.is_empty();
         let mut found = Findings {
             verified: Verified::default(),
@@ -269,7 +273,9 @@ impl Verifier {
             difference: None,
             is_undecided: false,
         };
-        let (mut compared, mut length, mut lost) = (HashSet::new(), 0, None);
+        let mut compared = HashSet::new();
+        let mut length = 0;
+        let mut lost = None;
         while length < size {
             let page = file.page_at(length).await?;
             let Some(Placed { block, offset, .. }) = page.block_at(length) else {
@@ -284,9 +290,10 @@ impl Verifier {
             block.reveal_sources();
             let block = &block;
             let is_patched = self.files.has_extents(block);
-            let stored = match is_patched {
-                true => Vec::from_iter(stored_blocks(block).filter(|it| compared.insert(it.id))),
-                false => vec![block],
+            let stored = if is_patched {
+                Vec::from_iter(stored_blocks(block).filter(|it| compared.insert(it.id)))
+            } else {
+                vec![block]
             };
             for stored in stored {
                 let count = match self
@@ -428,9 +435,10 @@ impl Verifier {
         found: &mut Findings,
     ) -> Result<(), TransferError> {
         let reads = stripe.locations.iter().enumerate().map(async |(index, addr)| {
-            match self.is_skipped(addr).await {
-                true => Err(ReadFailure::NotFound),
-                false => stripe.shard(index, true).await,
+            if self.is_skipped(addr).await {
+                Err(ReadFailure::NotFound)
+            } else {
+                stripe.shard(index, true).await
             }
         });
         let reads = stripe.locations.iter().zip(join_all(reads).await);
@@ -462,7 +470,8 @@ impl Verifier {
         let mut wrong = Vec::new();
         for (index, (shard, expected)) in shards.iter().zip(expected).enumerate() {
             if shard.as_ref().is_some_and(|shard| *shard != expected.bytes()) {
-                let (id, address) = (block.id, stripe.locations[index].clone());
+                let id = block.id;
+                let address = stripe.locations[index].clone();
                 found.difference.get_or_insert(format!(
                     "shard {index} of block {id} on {address} does not match the others"
                 ));
@@ -525,13 +534,13 @@ impl Verifier {
         if !block.content.is_empty() {
             return Vec::new();
         }
-        let reads = block
-            .locations
-            .iter()
-            .map(async |addr| match self.is_skipped(addr).await {
-                true => Err(ReadFailure::NotFound),
-                false => self.read(block).transfer.rest_from(addr).await,
-            });
+        let reads = block.locations.iter().map(async |addr| {
+            if self.is_skipped(addr).await {
+                Err(ReadFailure::NotFound)
+            } else {
+                self.read(block).transfer.rest_from(addr).await
+            }
+        });
         let mut replicas = Vec::new();
         for (addr, mut read) in block.locations.iter().zip(join_all(reads).await) {
             // The stored checksum tells a wrong replica from a link that damages the answers.

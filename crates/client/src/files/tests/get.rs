@@ -83,7 +83,8 @@ async fn damaged_content_does_not_replace_the_local_file() {
 #[tokio::test]
 async fn a_file_that_changes_during_the_download_is_downloaded_again() {
     let test = TestCluster::with_short_timeouts().await;
-    let (old, new) = (bytes(64 * KIB * 3), bytes(64 * KIB * 4));
+    let old = bytes(64 * KIB * 3);
+    let new = bytes(64 * KIB * 4);
     test.put(&new, "/g").await.unwrap();
     test.put(&old, "/f").await.unwrap();
     let gone: Vec<u64> = test.cluster.blocks("/f").iter().map(|block| block.id).collect();
@@ -196,7 +197,8 @@ async fn extents_are_read_from_old_data_servers_with_one_permit() {
     test.put(&content, "/f").await.unwrap();
     test.data.iter().for_each(DataServer::becomes_old);
     let stored = test.files.client.locate("/f").await.unwrap().blocks;
-    let (mut extents, mut expected) = (Vec::new(), vec![0; MIB]);
+    let mut extents = Vec::new();
+    let mut expected = vec![0; MIB];
     for (offset, length, from) in [(10, 400_000, MIB + 5), (400_010, 7, 0), (500_000, 300_000, 100)] {
         expected[offset..offset + length].copy_from_slice(&content[from..from + length]);
         extents.push(Extent {

@@ -49,7 +49,8 @@ impl TestCluster {
     async fn with(block_size: usize, options: TransferOptions) -> Self {
         let cluster = Cluster::default();
         cluster.state().block_size = i64::try_from(block_size).unwrap();
-        let (meta, data) = (cluster.serve(), DataServer::start_for(&cluster, 3));
+        let meta = cluster.serve();
+        let data = DataServer::start_for(&cluster, 3);
         let source = Servers::servers(&meta.addr).unwrap();
         let client = Client::connect(source, Options::default()).await.unwrap();
         TestCluster {
@@ -86,7 +87,8 @@ async fn at_most_eight_blocks_are_in_transfer_at_once() {
     let content = bytes(24 * BLOCK);
     // Every third block goes to each server first, so three of eight concurrent blocks meet at the first server.
     test.data[0].gate(3);
-    let (moved, steps) = (AtomicI64::new(0), Mutex::new(0));
+    let moved = AtomicI64::new(0);
+    let steps = Mutex::new(0);
     let progress = |bytes| {
         moved.fetch_add(bytes, Ordering::Relaxed);
         *steps.lock().unwrap() += 1;

@@ -254,7 +254,8 @@ async fn a_local_file_is_the_same_in_memory_and_on_the_disk() {
         // Test with the whole file, only its beginning, and none of it in the page cache.
         for kept in [1 << 20, 32 << 10, 0] {
             fadvise(&file, kept, None, Advice::DontNeed).unwrap();
-            let (mut content, mut read) = (Content::open(&path).await.unwrap(), Vec::new());
+            let mut content = Content::open(&path).await.unwrap();
+            let mut read = Vec::new();
             io::copy(&mut content.source, &mut read).unwrap();
             assert!(read == bytes(length), "{length} bytes, {kept} in memory");
             assert_eq!(content.size, Some(length as u64));

@@ -103,7 +103,8 @@ impl Files {
     /// Uploads and commits a small file, either inline in the request to the MetaServers, or in a batch of small files
     /// (round).
     pub(super) async fn publish_small(self: Arc<Self>, commit: Commit, data: Bytes) -> Result<Committed> {
-        let (bytes, rounds) = (data.len(), &self.requests.rounds);
+        let bytes = data.len();
+        let rounds = &self.requests.rounds;
         let needs_block = !self.goes_inline(bytes as u64);
         if !needs_block && !rounds.are_busy() {
             return self.publish(&commit, &Written::inline(data)).await;
@@ -127,7 +128,8 @@ impl Files {
             if let Some((expected, name)) = &commit.md5
                 && !expected.eq_ignore_ascii_case(&written.md5)
             {
-                let (name, md5) = (name.display(), &written.md5);
+                let name = name.display();
+                let md5 = &written.md5;
                 let why = format!("{name}: damaged: MD5 {md5} instead of {expected}");
                 return Err(TransferError::Damaged(why));
             }
@@ -171,8 +173,10 @@ fn upload(files: Arc<Files>, commit: &Commit, data: Bytes) -> Work<'static, Writ
 /// Builds the operation that commits `written`: `Put` for inline content, `Finalize` for one allocation, and `Compose`
 /// for several.
 fn operation(commit: &Commit, written: &Written, condition: Option<Condition>) -> crate::Result<Operation> {
-    let (target, attributes) = (commit.to.target.clone(), Some(commit.attributes.clone()));
-    let (md5, crc32c) = (written.md5.clone(), written.crc32c());
+    let target = commit.to.target.clone();
+    let attributes = Some(commit.attributes.clone());
+    let md5 = written.md5.clone();
+    let crc32c = written.crc32c();
     match (&written.inline, &written.allocations[..]) {
         (Some(content), _) => {
             let put = Put {

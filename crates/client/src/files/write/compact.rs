@@ -151,7 +151,8 @@ impl Files {
         start: u64,
         mut extents: Vec<Extent>,
     ) -> Result<v1::Written> {
-        let (mut size, mut places) = (0, Vec::new());
+        let mut size = 0;
+        let mut places = Vec::new();
         for extent in &mut extents {
             places.push((start + extent.offset, size..size + extent.length));
             (extent.offset, size) = (size, size + extent.length);
@@ -260,7 +261,8 @@ fn small_extents(block: &Block) -> Vec<Extent> {
     }
     let mut layers = Vec::from_iter(used.into_iter().map(|(id, bytes)| (bytes, id)));
     layers.sort_unstable();
-    let (mut merged, mut sum) = (BTreeSet::new(), 0);
+    let mut merged = BTreeSet::new();
+    let mut sum = 0;
     for (at, &(bytes, id)) in layers.iter().enumerate() {
         if layers.len() - at <= UNMERGED && bytes > sum - sum / 5 {
             break;
@@ -282,8 +284,10 @@ fn small_extents(block: &Block) -> Vec<Extent> {
 /// pieces (ranges of consecutive block ids). Stops early at a group that is fragmented enough. Returns `None` if no
 /// rewrite would reduce the number of pieces.
 async fn most_broken(opened: &Opened) -> Result<Option<Range<u64>>> {
-    let (mut best, mut most) = (None, 1);
-    let (mut at, mut last_id) = (0, 0);
+    let mut best = None;
+    let mut most = 1;
+    let mut at = 0;
+    let mut last_id = 0;
     while at < opened.node().size && most < STRETCH / 2 {
         let mut starts = Vec::new();
         for _ in 0..STRETCH {
@@ -319,7 +323,8 @@ mod tests {
             }),
             stored_offset: 0,
         };
-        let (mut block, mut written) = (Block::default(), 0);
+        let mut block = Block::default();
+        let mut written = 0;
         for line in 0..20_000 {
             if block.extents.len() > MAX_LAYERS {
                 let small = small_extents(&block);

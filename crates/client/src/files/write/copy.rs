@@ -58,7 +58,8 @@ impl Files {
         let opened = self.open_to_copy(path).await?;
         if opened.needs_rewrite() {
             let version = opened.node().version;
-            let (to, condition) = (Destination::path(path), Some(Condition { version }));
+            let to = Destination::path(path);
+            let condition = Some(Condition { version });
             self.copy_opened(path, &opened, &to, condition, &|_| ()).await?;
         }
         Ok(opened.needs_rewrite())
@@ -78,7 +79,8 @@ impl Files {
         condition: Option<Condition>,
         progress: Progress<'a>,
     ) -> Work<'a, Stored> {
-        let (node, size) = (opened.node(), opened.node().size);
+        let node = opened.node();
+        let size = opened.node().size;
         let commit = Commit {
             to: to.clone(),
             size: Some(size),

@@ -86,9 +86,11 @@ impl<'p> Draft<'p> {
         Box::pin(async move {
             // Read with a separate memory budget. With a shared budget, the reads and the uploads that wait for them
             // could deadlock.
-            let (files, target) = (draft.log.files.with_own_permits(), draft.commit.to.target.clone());
+            let files = draft.log.files.with_own_permits();
+            let target = draft.commit.to.target.clone();
             let base = files.open_with(by_name(target), Listing::UpTo(u64::MAX)).await?;
-            let (node, sizes) = (base.node(), base.blocks().iter().map(|block| block.size));
+            let node = base.node();
+            let sizes = base.blocks().iter().map(|block| block.size);
             let version = node.version;
             draft.commit.condition.get_or_insert(Condition { version });
             draft.extents = Extents::of_base(node.size, sizes, base.block_size());
@@ -182,7 +184,8 @@ impl<'p> Draft<'p> {
     /// blocks.
     async fn compose(mut self) -> Result<Committed> {
         let target = self.commit.to.target.clone();
-        let (mut parts, mut all) = (Vec::new(), Vec::new());
+        let mut parts = Vec::new();
+        let mut all = Vec::new();
         for span in self.extents.spans() {
             match span {
                 Span::Kept(blocks) => parts.push(Part {
@@ -229,9 +232,10 @@ impl<'p> Draft<'p> {
     async fn upload_of(&mut self, bytes: Range<u64>, before: u64) -> Result<Upload<'p>> {
         let logged = 0..self.log.len();
         let is_log = |first: Extent| first.origin == Origin::Log && first.bytes == logged;
-        let mut upload = match logged.is_empty() || self.extents.at(bytes.start).is_some_and(is_log) {
-            true => self.take_log(),
-            false => self.log.another(),
+        let mut upload = if logged.is_empty() || self.extents.at(bytes.start).is_some_and(is_log) {
+            self.take_log()
+        } else {
+            self.log.another()
         };
         (upload.expected, upload.before) = (Some(length(&bytes)), before);
         let rest = bytes.start + upload.len()..bytes.end;

@@ -67,12 +67,15 @@ impl Files {
     /// another client changes it in the meantime. Also fails if the file is missing, or its last block cannot be
     /// rewritten.
     pub async fn truncate(&self, path: &str, size: u64) -> Result<(), TransferError> {
-        let cut = |has| match size <= has {
-            true => Ok(size),
-            false => Err(Error::InvalidArgument(format!(
-                "the file has {has} bytes, not {size} or more: {path}"
-            ))
-            .into()),
+        let cut = |has| {
+            if size <= has {
+                Ok(size)
+            } else {
+                Err(
+                    Error::InvalidArgument(format!("the file has {has} bytes, not {size} or more: {path}"))
+                        .into(),
+                )
+            }
         };
         self.set_len(path, cut, &|_| ()).await.map(drop)
     }

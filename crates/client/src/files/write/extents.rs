@@ -72,7 +72,8 @@ impl Extents {
     /// Cuts the file, or extends it with zeros.
     pub(super) fn set_len(&mut self, len: u64) {
         if len > self.len {
-            let (origin, bytes) = (Origin::Zeros, self.len..len);
+            let origin = Origin::Zeros;
+            let bytes = self.len..len;
             self.by_offset.insert(self.len, Extent { origin, bytes });
         } else {
             self.split(len);
@@ -127,7 +128,8 @@ impl Extents {
 
     /// Divides the new version, in file order, into reused blocks and byte ranges that need new blocks.
     pub(super) fn spans(&self) -> Vec<Span> {
-        let (mut spans, mut done) = (Vec::new(), 0);
+        let mut spans = Vec::new();
+        let mut done = 0;
         for (index, block) in (0..).zip(&self.blocks) {
             let is_whole = |it: Extent| it.origin == Origin::Base && it.bytes.end >= block.end;
             let grows = self.len > block.end && self.block_at(block.end) == Some(block);

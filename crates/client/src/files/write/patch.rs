@@ -138,7 +138,9 @@ impl Files {
     }
 
     pub(crate) async fn stage_patiently(&self, patch: &Patch) -> Result<Staged> {
-        let (mut tries, mut when_full, mut avoid) = (0_u32, 0, None);
+        let mut tries = 0_u32;
+        let mut when_full = 0;
+        let mut avoid = None;
         loop {
             let mut failed = match self.stage_once(patch, avoid).await {
                 Err(failed) => failed,
@@ -177,7 +179,8 @@ impl Files {
         });
         let mut staged = Staged::default();
         let allocations = self.allocate_for(patch, sizes.collect(), &mut staged).await?;
-        let (mut stores, may_move) = (Vec::new(), avoid.is_none());
+        let mut stores = Vec::new();
+        let may_move = avoid.is_none();
         for (spans, allocated) in groups.iter().zip(&allocations) {
             let mut at = 0;
             for span in spans {
@@ -190,9 +193,10 @@ impl Files {
             for (block, range) in placed(allocated) {
                 stores.push(async move {
                     // Small blocks take no memory permit, because waiting for one would keep them from being batched.
-                    let _permit = match block.size > MAX_BLOCK_BYTES as u64 {
-                        true => Some(self.permit(block.size).await?),
-                        false => None,
+                    let _permit = if block.size > MAX_BLOCK_BYTES as u64 {
+                        Some(self.permit(block.size).await?)
+                    } else {
+                        None
                     };
                     let payload = Payload::new(bytes_of(spans, range));
                     let checksum = checksum_of(block, &payload);
@@ -223,7 +227,8 @@ impl Files {
         }
         let client = self.client.failing_when_full(patch.ahead_in.is_none());
         let stage = |(size, wishes)| {
-            let (file, ahead) = (Some(file.clone()), patch.ahead_in.is_some());
+            let file = Some(file.clone());
+            let ahead = patch.ahead_in.is_some();
             self.requests.change(
                 &client,
                 vec![Operation::Stage(Stage {

@@ -101,15 +101,17 @@ impl<'p> Draft<'p> {
     /// Writes the bytes of `content` from `offset` on, and commits.
     pub(super) fn commit_with(mut self, offset: u64, content: Content) -> Work<'p, Committed> {
         let write = async move {
-            let (mut source, mut done) = (content.source, 0);
+            let mut source = content.source;
+            let mut done = 0;
             loop {
                 let room = self.reserve(offset + done).await? as u64;
                 let left = content.size.map(|size| size - done);
                 // Try to read one extra byte, to detect a source that has grown.
                 let wanted = left.map_or(room, |left| room.min(left.saturating_add(1)));
-                let piece = match content.is_in_memory && wanted <= SMALL + 1 {
-                    true => read(source, wanted, left),
-                    false => joined(spawn_blocking(move || read(source, wanted, left)).await),
+                let piece = if content.is_in_memory && wanted <= SMALL + 1 {
+                    read(source, wanted, left)
+                } else {
+                    joined(spawn_blocking(move || read(source, wanted, left)).await)
                 };
                 let data;
                 (source, data) = piece.map_err(TransferError::local(&content.name))?;

@@ -48,7 +48,8 @@ fn slices<'a>(chunks: impl Iterator<Item = &'a Bytes>, range: Range<u64>) -> Vec
     let within = |chunk: &Bytes| {
         let start = end;
         end += chunk.len() as u64;
-        let (from, to) = (range.start.max(start), range.end.min(end));
+        let from = range.start.max(start);
+        let to = range.end.min(end);
         (from < to).then(|| chunk.slice((from - start) as usize..(to - start) as usize))
     };
     chunks.filter_map(within).collect()

@@ -116,9 +116,10 @@ impl Files {
     fn writer(&self, target: Target, options: WriteOptions, is_edit: bool) -> Work<'_, Writer> {
         Box::pin(async move {
             let commit = Commit::new(Destination::target(target), options);
-            let mut draft = match is_edit {
-                true => Draft::edit(self, commit, &|_| ()).await?,
-                false => Draft::create(self, commit, &|_| ()),
+            let mut draft = if is_edit {
+                Draft::edit(self, commit, &|_| ()).await?
+            } else {
+                Draft::create(self, commit, &|_| ())
             };
             if !is_edit {
                 draft.log.allocate_expected().await?;

@@ -36,7 +36,8 @@ impl Run<'_> {
                 .iter()
                 .any(|(path, _)| path.starts_with(&inside))
             {
-                let (target, recursive) = (Some(place.target.clone()), true);
+                let target = Some(place.target.clone());
+                let recursive = true;
                 let copy = Copy {
                     from: target.clone(),
                     at: version.number(),
@@ -56,20 +57,20 @@ impl Run<'_> {
     }
 
     pub(super) async fn set_times(&mut self) {
-        let (present, is_present) = (self.present.clone(), self.plan.client.moment() == Moment::PRESENT);
+        let present = self.present.clone();
+        let is_present = self.plan.client.moment() == Moment::PRESENT;
         for times in std::mem::take(&mut self.times).chunks(TIMES) {
             if self.is_stopped {
                 return;
             }
             let set = times.iter().map(|(to, directory, mtime_ms)| {
-                let (present, target) = (&present, Some(to.target.clone()));
-                let (source, mut mtime_ms) = (
-                    Target {
-                        directory: *directory,
-                        path: String::new(),
-                    },
-                    *mtime_ms,
-                );
+                let present = &present;
+                let target = Some(to.target.clone());
+                let source = Target {
+                    directory: *directory,
+                    path: String::new(),
+                };
+                let mut mtime_ms = *mtime_ms;
                 async move {
                     // Use the source's current mtime if possible. A point-in-time read returns only the mtime from the
                     // directory's creation or from an explicit change, and not the time of the last change inside it.

@@ -26,7 +26,8 @@ impl Run<'_> {
         let last = versions
             .pop()
             .filter(|last| last.ended_by() == Change::Deleted && last.until > past.horizon)?;
-        let (at, access) = (last.until - 1, last.node?.access);
+        let at = last.until - 1;
+        let access = last.node?.access;
         let is_of_moment = at == self.source.moment().number();
         let has_policy_above = step
             .and_above()

@@ -152,14 +152,16 @@ impl Grpc {
         let mut timeouts = Timeouts::new(&self.limits, responses.clone(), Instant::now());
         let mut socket = Socket::new(stream, connection.clone());
         (socket.begun, socket.pauses_reads) = (begun, responses.is_some());
-        let (grpc, of_requests) = (self.clone(), connection.clone());
+        let grpc = self.clone();
+        let of_requests = connection.clone();
         let service = service_fn(move |request| counted(grpc.call(request, &of_requests), responses.clone()));
         Box::pin(async move {
             let mut served = pin!(self.builder.serve_connection(TokioIo::new(socket), service));
             let mut timer = pin!(sleep_until(Instant::now().into()));
             let mut timer_end = None;
             let mut stop = pin!(stop.requested());
-            let (mut stopping, mut sent_goaway) = (false, false);
+            let mut stopping = false;
+            let mut sent_goaway = false;
             let disconnected = poll_fn(|cx| {
                 if !stopping && stop.as_mut().poll(cx).is_ready() {
                     stopping = true;

@@ -245,7 +245,8 @@ mod tests {
 
     #[test]
     fn tenants_that_hold_all_memory_do_not_hold_up_another_one() {
-        let (memory, reserve) = (ByteBudget::new(400 << 10), ByteBudget::new(400 << 10));
+        let memory = ByteBudget::new(400 << 10);
+        let reserve = ByteBudget::new(400 << 10);
         let tenant = || MessageLimits {
             max_bytes: 50 << 10,
             memory: memory.clone(),

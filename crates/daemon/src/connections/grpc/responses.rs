@@ -238,7 +238,8 @@ mod tests {
         });
         let response =
             |connection: &PerConnection| ResponseBody::new(Body::empty(), connection.clone(), None);
-        let (one, other) = (all.connection(), all.connection());
+        let one = all.connection();
+        let other = all.connection();
         let mut first = response(&one).count(Bytes::from(vec![7; KIB + 1])).unwrap();
         assert!(
             response(&one).count(Bytes::from_static(b"x")).is_none(),

@@ -19,7 +19,8 @@ impl TestServer {
     }
 
     fn closed_for(&self, reason: &str) -> u64 {
-        let (mut text, mut registry) = (String::new(), crate::metrics::registry());
+        let mut text = String::new();
+        let mut registry = crate::metrics::registry();
         self.metrics.register(&mut registry);
         encode(&mut text, &registry).unwrap();
         let name = format!("minfs_connections_closed_total{{port=\"test\",reason=\"{reason}\"}} ");
@@ -82,10 +83,8 @@ async fn a_port_that_evicts_closes_the_connection_that_was_silent_for_longest() 
         port.when_full = WhenFull::Evict
     })
     .await;
-    let (mut old, silent) = (
-        server.served_from(1).await.unwrap(),
-        server.served_from(1).await.unwrap(),
-    );
+    let mut old = server.served_from(1).await.unwrap();
+    let silent = server.served_from(1).await.unwrap();
     for _ in 0..2 {
         old.call("1").await.unwrap();
     }
@@ -97,7 +96,8 @@ async fn a_port_that_evicts_closes_the_connection_that_was_silent_for_longest() 
 #[tokio::test]
 async fn unverified_connections_have_a_limit_of_their_own() {
     let server = TestServer::start_with(Tls::off(), 100, no_limits(), |port| port.max_unverified = 1).await;
-    let (mut first, _second) = (server.tcp().await, server.tcp().await);
+    let mut first = server.tcp().await;
+    let _second = server.tcp().await;
     closed(&mut first).await;
     let served = [server.served_from(1).await, server.served_from(1).await];
     assert!(served.iter().all(Option::is_some));

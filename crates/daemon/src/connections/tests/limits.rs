@@ -66,7 +66,9 @@ async fn a_client_that_does_not_answer_pings_is_disconnected() {
 async fn excess_connections_are_marked_and_further_ones_are_closed() {
     let server = TestServer::start_with(Tls::off(), 2, no_limits(), |port| port.excess = 1).await;
     let excess = |answer: (http::HeaderMap, usize, _)| answer.0["excess"] == "true";
-    let (mut first, mut second, mut third) = (server.h2().await, server.h2().await, server.h2().await);
+    let mut first = server.h2().await;
+    let mut second = server.h2().await;
+    let mut third = server.h2().await;
     assert!(!excess(first.call("1").await.unwrap()));
     assert!(!excess(second.call("1").await.unwrap()));
     assert!(excess(third.call("1").await.unwrap()));

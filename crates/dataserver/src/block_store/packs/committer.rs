@@ -162,10 +162,8 @@ impl Group {
         self.heads.extend_from_slice(&head);
         self.frame.extend_from_slice(&head);
         self.frame.extend_from_slice(&checksums);
-        let (mut written, size) = (
-            HEAD + checksums.len(),
-            record_size(content.map(|content| content.length)),
-        );
+        let mut written = HEAD + checksums.len();
+        let size = record_size(content.map(|content| content.length));
         if let Some(content) = content {
             self.data.push((self.frame.len(), content.pieces.clone()));
             written += content.length as usize;
@@ -177,7 +175,8 @@ impl Group {
     /// Interleaves `frame` and `data` into the sequence of buffers to write.
     fn pieces(&mut self) -> Vec<Bytes> {
         let mut frame = Bytes::from(std::mem::take(&mut self.frame));
-        let (mut pieces, mut cut) = (Vec::new(), 0);
+        let mut pieces = Vec::new();
+        let mut cut = 0;
         for (at, data) in self.data.drain(..) {
             pieces.push(frame.split_to(at - cut));
             pieces.extend(data);
@@ -237,9 +236,10 @@ impl Committer {
                 e.kind(),
                 io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
             );
-            match full && cut.is_ok() && !active.lost {
-                true => self.active = Some(active),
-                false => log::error!("no more blocks are added to this pack: {e}"),
+            if full && cut.is_ok() && !active.lost {
+                self.active = Some(active);
+            } else {
+                log::error!("no more blocks are added to this pack: {e}");
             }
             return Err(e);
         }

@@ -124,7 +124,8 @@ impl Compaction {
     /// # Errors
     /// Fails with an I/O error. The pack is then kept, and a later compaction continues the work.
     pub fn step(&mut self) -> io::Result<Option<usize>> {
-        let (mut changes, mut bytes) = (Vec::new(), 0);
+        let mut changes = Vec::new();
+        let mut bytes = 0;
         let has_other_stale = self.store.index().has_other_stale(self.pack.number);
         while bytes < STEP
             && let Some(head) = self.records.next()

@@ -86,7 +86,8 @@ pub(super) fn numbers(folder: &Path) -> io::Result<Vec<u32>> {
 impl PackFile {
     /// Creates an empty pack. Its name and header are durable when this function returns.
     pub fn create(folder: &Path, number: u32) -> io::Result<PackFile> {
-        let (path, nonce) = (path(folder, number), rand::random());
+        let path = path(folder, number);
+        let nonce = rand::random();
         let create = || {
             let mut file = File::options()
                 .read(true)
@@ -145,7 +146,8 @@ impl PackFile {
         range: &Range<u64>,
         read_part: ReadPart,
     ) -> Result<SmallBlockData, Fault> {
-        let (at, data_at) = (u64::from(place.offset), HEAD + 4 * chunks(place.length.into()));
+        let at = u64::from(place.offset);
+        let data_at = HEAD + 4 * chunks(place.length.into());
         let end = at + data_at as u64 + u64::from(place.length);
         let wanted = chunks_of(range, place.length.into());
         let length = (wanted.end - wanted.start) as usize;
@@ -158,7 +160,8 @@ impl PackFile {
                 && head.checksum == crc32c::crc32c(checksums)
         });
         if head.is_none() {
-            let (pack, offset) = (place.pack, place.offset);
+            let pack = place.pack;
+            let offset = place.offset;
             return Err(Damage::Record { pack, offset }.into());
         }
         let checksums: Vec<u32> = checksums

@@ -149,7 +149,8 @@ pub(super) fn header(pack: u32, nonce: u64) -> [u8; HEADER as usize] {
 /// Reads a pack's nonce from its header or, if that is damaged, from its first record or its trailer. Returns `None` if
 /// the file is not a pack with this number.
 pub(super) fn nonce(file: &File, pack: u32) -> io::Result<Option<u64>> {
-    let (mut header, mut first) = ([0; HEADER as usize], [0; HEAD]);
+    let mut header = [0; HEADER as usize];
+    let mut first = [0; HEAD];
     // Ignore read errors: the buffers stay zeroed, and fail validation below.
     let _ = file.read_exact_at(&mut header, 0);
     let _ = file.read_exact_at(&mut first, HEADER.into());
@@ -194,7 +195,8 @@ pub(super) fn read_footer(
     let Some(trailer) = trailer(file, size)? else {
         return Ok(None);
     };
-    let (count, end) = (u32_at(&trailer, 8) as usize, u32_at(&trailer, 12));
+    let count = u32_at(&trailer, 8) as usize;
+    let end = u32_at(&trailer, 12);
     let length = count * HEAD;
     if u64_at(&trailer, 0) != nonce || u64::from(end) + (length + TRAILER) as u64 != size {
         return Ok(None);

@@ -31,7 +31,8 @@ fn data_of(block: BlockId, length: u32) -> Vec<u8> {
 impl Draft {
     /// Appends a record. `forge` can tamper with the header before its checksum is computed.
     fn add(&mut self, block: u8, length: Option<u32>, forge: impl FnOnce(&mut Head)) {
-        let (block, offset) = (BlockId(u64::from(block % 8) + 1), self.bytes.len() as u32);
+        let block = BlockId(u64::from(block % 8) + 1);
+        let offset = self.bytes.len() as u32;
         let data = data_of(block, length.unwrap_or(0));
         let checksums = data
             .chunks(CHUNK)
@@ -119,7 +120,8 @@ pub fn fuzz_pack(data: &[u8]) {
     assert!(contents.heads.iter().all(|head| draft.heads.contains(head)));
     // Startup sets the file's length to `end`, which must not extend the file.
     assert!(contents.end as usize <= draft.bytes.len().max(HEADER as usize));
-    let (pack, mut index) = (Arc::new(pack), Index::default());
+    let pack = Arc::new(pack);
+    let mut index = Index::default();
     replay(&mut index, &pack, &contents);
     assert!(index.packs[&NUMBER].live <= contents.end);
     for block in index.select(|_| true) {

@@ -122,7 +122,8 @@ impl Queue {
             }
             waiting = self.wake.wait(waiting).unwrap_or_else(PoisonError::into_inner);
         }
-        let (mut jobs, mut bytes) = (Vec::new(), 0);
+        let mut jobs = Vec::new();
+        let mut bytes = 0;
         while let Some(size) = waiting.jobs.front().map(Job::bytes)
             && (bytes == 0 || bytes + size <= MAX_FLUSH)
         {
@@ -173,7 +174,8 @@ impl Packs {
         pack_size: u32,
     ) -> io::Result<(Packs, Vec<BlockId>)> {
         let folder = dir.join(FOLDER);
-        let (mut newest, mut damaged) = (None, Vec::new());
+        let mut newest = None;
+        let mut damaged = Vec::new();
         let numbers = file::numbers(&folder)?;
         let last = numbers.last().copied().unwrap_or(0);
         let is_writable = disk.failure().is_none();
@@ -267,7 +269,8 @@ impl Drop for Packs {
 /// Lists the packed blocks of a data directory, each with the path of its pack. Does not modify the directory.
 #[cfg(any(test, feature = "testing"))]
 pub(super) fn list(dir: &Path) -> io::Result<Vec<(u64, std::path::PathBuf)>> {
-    let (folder, mut index) = (dir.join(FOLDER), Index::default());
+    let folder = dir.join(FOLDER);
+    let mut index = Index::default();
     for number in file::numbers(&folder)? {
         // Skip a pack that cannot be opened: a concurrent compaction may have removed it, after moving its blocks into
         // a later pack.
@@ -289,16 +292,17 @@ pub(super) fn list(dir: &Path) -> io::Result<Vec<(u64, std::path::PathBuf)>> {
 fn read(folder: &Path, number: u32) -> io::Result<Option<(PackFile, Contents)>> {
     let Some(pack) = PackFile::open(folder, number)? else {
         let path = file::path(folder, number);
-        match std::fs::metadata(&path)?.len() <= format::HEADER.into() {
+        if std::fs::metadata(&path)?.len() <= format::HEADER.into() {
             // The file contains no records: a crash interrupted the pack's creation.
-            true => match std::fs::remove_file(&path) {
+            match std::fs::remove_file(&path) {
                 Err(e) if e.kind() == io::ErrorKind::ReadOnlyFilesystem => (),
                 removed => removed?,
-            },
-            false => log::error!(
+            }
+        } else {
+            log::error!(
                 "{} is damaged or has another name than it had; its blocks must be copied from other DataServers",
                 path.display()
-            ),
+            );
         }
         return Ok(None);
     };

@@ -24,10 +24,10 @@ static FAILING: Mutex<BTreeSet<(PathBuf, io::ErrorKind)>> = Mutex::new(BTreeSet:
 
 pub(super) fn fail_if_asked(pack: &Path, kind: io::ErrorKind) -> io::Result<()> {
     let asked = (pack.parent().unwrap().to_owned(), kind);
-    match FAILING.lock().unwrap().remove(&asked) {
-        true => Err(io::Error::new(kind, "it fails for a test")),
-        false => Ok(()),
+    if FAILING.lock().unwrap().remove(&asked) {
+        return Err(io::Error::new(kind, "it fails for a test"));
     }
+    Ok(())
 }
 
 fn fail_next(dir: &TempDir, kind: io::ErrorKind) {
@@ -63,9 +63,10 @@ fn copy_dir(from: &Path, to: &Path) {
     for entry in fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
         let to = to.join(entry.file_name());
-        match entry.file_type().unwrap().is_dir() {
-            true => copy_dir(&entry.path(), &to),
-            false => _ = fs::copy(entry.path(), to).unwrap(),
+        if entry.file_type().unwrap().is_dir() {
+            copy_dir(&entry.path(), &to);
+        } else {
+            _ = fs::copy(entry.path(), to).unwrap();
         }
     }
 }
@@ -257,7 +258,8 @@ fn compaction_keeps_blocks_readers_and_needed_tombstones() {
     assert_eq!(packs(&dir), [1, 2, 3, 4, 5]);
     // One block of the first pack is deleted, and nearly all of the third one, which is damaged as well.
     let third: Vec<_> = contents(&dir, 3).heads;
-    let (damaged, dead) = (third[0], &third[2..]);
+    let damaged = third[0];
+    let dead = &third[2..];
     wait(store.delete(BlockId(1))).unwrap();
     for head in dead {
         wait(store.delete(head.block)).unwrap();

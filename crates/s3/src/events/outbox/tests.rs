@@ -24,7 +24,8 @@ struct Simulated {
 
 impl Receiver for Simulated {
     async fn post(&self, message: Bytes, limit: Duration) -> Result<(), (DeliveryFailure, String)> {
-        let (message, workers) = (String::from_utf8(message.to_vec()).unwrap(), self.workers.clone());
+        let message = String::from_utf8(message.to_vec()).unwrap();
+        let workers = self.workers.clone();
         let (takes, outcome) = (self.answer)(&message, self.began.elapsed());
         self.requests
             .lock()
@@ -162,7 +163,8 @@ async fn one_bad_event_holds_back_no_other_and_survives_a_restart() {
         assert!((5..most).contains(&of_bad.len()), "{}", of_bad.len());
         assert_eq!((left(&outbox), outbox.failures().0), (vec!["1".to_owned()], 1));
 
-        let ((cursor, parked), next) = (outbox.checkpoint(), Outbox::default());
+        let (cursor, parked) = outbox.checkpoint();
+        let next = Outbox::default();
         next.restore(&parked);
         assert_eq!((cursor, next.checkpoint()), (u64::MAX, (u64::MAX, parked)));
         assert_eq!(

@@ -67,7 +67,8 @@ impl Cursor {
         target
             .outbox
             .restore(self.stored.get(PARKED).map_or(&[], Vec::as_slice));
-        let (cursor, before) = (self.number(CURSOR), self.stored.get(CLUSTER));
+        let cursor = self.number(CURSOR);
+        let before = self.stored.get(CLUSTER);
         if !self.cluster.is_empty() && before.is_none_or(|it| it != self.cluster.as_bytes()) {
             if before.is_some() {
                 let why =

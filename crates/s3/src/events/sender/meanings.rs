@@ -26,7 +26,8 @@ impl Sender<'_> {
         let Some(node) = node.filter(|node| node.kind() == Kind::Directory) else {
             return Ok(false);
         };
-        let (target, after) = (self.session.bucket_path(path), self.after());
+        let target = self.session.bucket_path(path);
+        let after = self.after();
         let versions = match self.client.newest_versions(&target, 16).await {
             Err(error) if error.is_user_mistake() => return Ok(false),
             versions => versions?,
@@ -61,10 +62,8 @@ impl Sender<'_> {
         let Some((key, prefix)) = keys.filter(|(key, _)| (1..=MAX_KEY_BYTES).contains(&key.len())) else {
             return Ok(Vec::new());
         };
-        let (after, file) = (
-            self.after(),
-            node.as_ref().filter(|node| node.kind() == Kind::File),
-        );
+        let after = self.after();
+        let file = node.as_ref().filter(|node| node.kind() == Kind::File);
         let change = |node, stamp| {
             PathMeaning::Key(Box::new(KeyChange {
                 bucket: bucket.to_owned(),
@@ -115,7 +114,8 @@ impl Sender<'_> {
             .listing(bucket, key, false, 8)
             .of_prefix(&self.client)
             .await?;
-        let (bucket, key) = (bucket.to_owned(), key.to_owned());
+        let bucket = bucket.to_owned();
+        let key = key.to_owned();
         Ok(KeyChange {
             bucket,
             key,
@@ -127,10 +127,8 @@ impl Sender<'_> {
     /// Returns the keys that have no current object and had a version permanently deleted since the cursor. Each key
     /// comes with the ids of its deleted versions.
     pub(super) async fn erased(&self) -> Result<Vec<(KeyChange, Vec<String>)>> {
-        let (path, after) = (
-            format!("{}/{ERASED}", self.session.bucket_path(EVENTS)),
-            self.after(),
-        );
+        let path = format!("{}/{ERASED}", self.session.bucket_path(EVENTS));
+        let after = self.after();
         let reaches_back = move |versions: &[Version]| versions.iter().any(|it| it.until <= after);
         let traces = match self
             .client

@@ -255,10 +255,10 @@ impl Access {
     /// # Errors
     /// Returns a `PermissionDenied` refusal if the caller lacks the right.
     pub fn check_path(&self, right: Right, path: &str) -> Result<(), Refusal> {
-        match self.is_allowed(path, Need::Right(right)) {
-            true => Ok(()),
-            false => Err(self.to(right).refusal(&path)),
+        if !self.is_allowed(path, Need::Right(right)) {
+            return Err(self.to(right).refusal(&path));
         }
+        Ok(())
     }
 
     /// Returns the visibility of a resolved path, or `None` if the caller may not see it at all.
@@ -296,7 +296,8 @@ impl Access {
         tables: &T,
         directory: InodeId,
     ) -> Result<Option<Visible<'_>>, T::Error> {
-        let (access, mut above) = (self, None);
+        let access = self;
+        let mut above = None;
         if !self.is_allowed("/", Need::Right(Right::Read)) {
             let path = real_path(tables, directory, "")?;
             match path.map(|path| (self.visibility(&path), path)) {
@@ -404,9 +405,10 @@ impl Demand<'_> {
         target: &dyn std::fmt::Display,
     ) -> Result<(), Refusal> {
         let is_met = |path| self.access.is_allowed(path, self.need);
-        match self.is_unlimited() || path.is_some_and(is_met) {
-            true => Ok(()),
-            false => Err(self.refusal(target)),
+        if self.is_unlimited() || path.is_some_and(is_met) {
+            Ok(())
+        } else {
+            Err(self.refusal(target))
         }
     }
 
@@ -449,7 +451,8 @@ impl Demand<'_> {
             settings.contains("Deny") || settings.contains("\\u")
         };
         let is_limited = entry.is_some_and(Entry::is_directory) && limited.contains_key(name);
-        let (mut path, mut has_policy) = (name.to_owned(), is_limited || entry.is_some_and(may_deny));
+        let mut path = name.to_owned();
+        let mut has_policy = is_limited || entry.is_some_and(may_deny);
         loop {
             let is_judged =
                 || target.directory == InodeId::ROOT && target.path == root.descendant(path.split('/'));

@@ -29,12 +29,12 @@ pub(crate) fn guarded<'t, T: Tables>(
     }
     tables.begin_part()?;
     let applied = rule(tables);
-    let (mut needs, session) = (tables.claims.needs.take(), tables.claims.session.0);
-    let (quotas, wants_turn) = (
-        std::mem::take(&mut tables.claims.quotas),
-        tables.claims.wants_turn,
-    );
-    let (tables, by) = (tables.unmetered(), By { session, now_ms });
+    let mut needs = tables.claims.needs.take();
+    let session = tables.claims.session.0;
+    let quotas = std::mem::take(&mut tables.claims.quotas);
+    let wants_turn = tables.claims.wants_turn;
+    let tables = tables.unmetered();
+    let by = By { session, now_ms };
     let is_refused = match &applied {
         // A caller without permission must not be able to disturb a mount with recalls, or learn that the mount exists.
         Err(_)

@@ -78,9 +78,10 @@ fn read_clock<T: Tables>(tables: &mut T, command: &Command) -> Result<(), T::Err
     if counters.format >= WITH_CLOCK_CORRECTIONS && command.tenure.is_some() {
         counters.read_clock(command.time_ms);
     }
-    match counters.corrections == before.corrections {
-        true => Ok(()),
-        false => tables.put_counters(counters),
+    if counters.corrections == before.corrections {
+        Ok(())
+    } else {
+        tables.put_counters(counters)
     }
 }
 
@@ -138,8 +139,10 @@ fn perform<T: Tables>(tables: &mut Metered<'_, T>, command: &Command) -> Result<
         Ok(access) => access,
         Err(refusal) => return Ok(Err(refusal)),
     };
-    let (counters, now) = (tables.counters()?, command.time_ms);
-    let (began, first) = (counters.last_stamp, counters.next_stamp(now, 0));
+    let counters = tables.counters()?;
+    let now = command.time_ms;
+    let began = counters.last_stamp;
+    let first = counters.next_stamp(now, 0);
     match &command.op {
         Op::Client(op) => guarded(tables, now, |tables| {
             perform_with_stamp(tables, command, &access, began, first, None, op)
@@ -149,23 +152,20 @@ fn perform<T: Tables>(tables: &mut Metered<'_, T>, command: &Command) -> Result<
             let change = |tables: &mut Metered<'_, T>, op: &ClientOp| {
                 perform_with_stamp(tables, command, &access, began, first, None, op)
             };
-            match atomic {
-                true => {
-                    let deferred = deferred_quotas(tables, command, &access, ops)?;
-                    guarded(tables, now, |tables| perform_all(tables, ops, change, deferred))
-                }
-                false => {
-                    let is_leased = |answer: &Applied| matches!(answer, Ok(Outcome::Leased { .. }));
-                    let change = |tables: &mut Metered<'_, T>, n| change(tables, &ops[n]);
-                    let mut answers =
-                        perform_each(tables, now, ops.len(), change, |_, answer| is_leased(answer))?;
-                    // A change that a lease has blocked gets no answer here. It is retried in the next command,
-                    // together with the changes that follow it.
-                    let leased = answers
-                        .pop_if(|last| is_leased(last))
-                        .filter(|_| answers.is_empty());
-                    Ok(leased.unwrap_or(Ok(Outcome::Group(answers))))
-                }
+            if *atomic {
+                let deferred = deferred_quotas(tables, command, &access, ops)?;
+                guarded(tables, now, |tables| perform_all(tables, ops, change, deferred))
+            } else {
+                let is_leased = |answer: &Applied| matches!(answer, Ok(Outcome::Leased { .. }));
+                let change = |tables: &mut Metered<'_, T>, n| change(tables, &ops[n]);
+                let mut answers =
+                    perform_each(tables, now, ops.len(), change, |_, answer| is_leased(answer))?;
+                // A change that a lease has blocked gets no answer here. It is retried in the next command,
+                // together with the changes that follow it.
+                let leased = answers
+                    .pop_if(|last| is_leased(last))
+                    .filter(|_| answers.is_empty());
+                Ok(leased.unwrap_or(Ok(Outcome::Group(answers))))
             }
         }
         Op::Session(group) => {
@@ -257,11 +257,12 @@ fn perform_with_stamp<T: Tables>(
     if tables.claims.is_booked {
         context.claim = Claim::Reserved;
     }
-    let applied = match has_returned {
-        true => leases::returned(tables, context, op, |tables, context| {
+    let applied = if has_returned {
+        leases::returned(tables, context, op, |tables, context| {
             perform_client_op(tables, context, op, command)
-        })?,
-        false => perform_client_op(tables, context, op, command)?,
+        })?
+    } else {
+        perform_client_op(tables, context, op, command)?
     };
     if applied.is_ok() {
         let mut counters = tables.counters()?;

@@ -38,9 +38,10 @@ pub(crate) fn record<T: Tables>(
 ) -> Result<(), T::Error> {
     let time_ms = command.time_ms;
     let mut counters = tables.counters()?;
-    let numbers = match counters.format >= WITH_REQUESTS_BY_SIZE {
-        true => 1 + bytes_of(applied) / BYTES_PER_REQUEST,
-        false => 1,
+    let numbers = if counters.format >= WITH_REQUESTS_BY_SIZE {
+        1 + bytes_of(applied) / BYTES_PER_REQUEST
+    } else {
+        1
     };
     counters.next_request += numbers;
     // The record is stored under the last of its sequence numbers, so removing it frees all of them.

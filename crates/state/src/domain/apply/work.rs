@@ -47,9 +47,10 @@ const CHANGE: u64 = 16;
 
 /// Returns the work budget of the next command in a log entry whose earlier commands have used `spent` units.
 pub(crate) fn allowance(spent: u64) -> u64 {
-    match spent <= SHARED_WORK {
-        true => MAX_WORK,
-        false => SMALL_WORK.min((SHARED_WORK + MAX_WORK).saturating_sub(spent)),
+    if spent <= SHARED_WORK {
+        MAX_WORK
+    } else {
+        SMALL_WORK.min((SHARED_WORK + MAX_WORK).saturating_sub(spent))
     }
 }
 
@@ -126,10 +127,10 @@ impl<'t, T: Tables> Metered<'t, T> {
 
     fn charge(&self, work: u64) -> Result<(), Stop<T::Error>> {
         self.spent.set(self.spent().saturating_add(work));
-        match self.spent() <= self.limit {
-            true => Ok(()),
-            false => Err(Stop::Exhausted),
+        if self.spent() > self.limit {
+            return Err(Stop::Exhausted);
         }
+        Ok(())
     }
 }
 

@@ -64,9 +64,10 @@ pub(crate) fn skip_blocks<T: Tables>(tables: &mut T, skip: u64) -> Result<Applie
 
 /// Returns the exclusive upper bound for the block numbers of stored (not patched) blocks.
 pub(crate) fn stored_limit(counters: &Counters) -> u64 {
-    match counters.format >= WITH_PATCHED_BLOCKS {
-        true => PATCHED_FROM,
-        false => ID_LIMIT,
+    if counters.format >= WITH_PATCHED_BLOCKS {
+        PATCHED_FROM
+    } else {
+        ID_LIMIT
     }
 }
 
@@ -138,7 +139,9 @@ mod tests {
 
     #[test]
     fn numbers_last_for_many_epochs_and_stay_below_the_limit() {
-        let (mut next, mut epochs, mut random) = (1, 0, 1u64);
+        let mut next = 1;
+        let mut epochs = 0;
+        let mut random = 1u64;
         while let Some(skipped) = skip(&at(next), random) {
             (next, epochs) = (next + skipped, epochs + 1);
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -152,7 +155,8 @@ mod tests {
 
     #[test]
     fn only_blocks_that_a_lost_epoch_can_have_are_skipped() {
-        let (next, foreign) = (1 << 45, 1 << 60);
+        let next = 1 << 45;
+        let foreign = 1 << 60;
         let past = |counters, reports: &[&[u64]]| {
             let last_below = |end| reports.concat().into_iter().filter(|block| *block < end).max();
             skip_past(&counters, last_below, 0)

@@ -77,7 +77,9 @@ pub fn stored_runs<T: ReadTables>(
     if itself.is_some() {
         blocks = 0..0;
     }
-    let (mut block, mut waiting, mut seen) = (BlockId(0), BTreeSet::new(), BTreeSet::new());
+    let mut block = BlockId(0);
+    let mut waiting = BTreeSet::new();
+    let mut seen = BTreeSet::new();
     let mut next = move || {
         loop {
             if let Some(stored) = waiting.pop_first() {
@@ -160,7 +162,8 @@ impl References {
 /// Removes a patched block run that no entry refers to. Its extents are only queued for a later release, because one
 /// file can have a million of them.
 pub(crate) fn discard<T: Tables>(tables: &mut T, used: &UsedRun) -> Result<(), T::Error> {
-    let (first, count) = (used.run.first, used.run.count);
+    let first = used.run.first;
+    let count = used.run.count;
     let piece = Piece { first, count };
     tables.remove_run(first)?;
     match tables.next_extents(piece.blocks())? {
@@ -192,7 +195,8 @@ pub(crate) fn release_next<T: Tables>(
     };
     tables.put_extents(block, &[])?;
     references.count(&extents, -1);
-    let (first, count) = (BlockId(block.0 + 1), blocks.end - block.0 - 1);
+    let first = BlockId(block.0 + 1);
+    let count = blocks.end - block.0 - 1;
     match count {
         0 => Ok(()),
         _ => tables.push_unreleased(&[Piece { first, count }]),

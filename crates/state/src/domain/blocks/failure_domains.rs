@@ -42,7 +42,8 @@ pub fn places<'s>(servers: impl Iterator<Item = (&'s str, &'s str)>) -> Vec<Fail
         let next = numbers.len() as u32;
         *numbers.entry(name).or_insert(next)
     }
-    let (mut zones, mut hosts) = (BTreeMap::new(), BTreeMap::new());
+    let mut zones = BTreeMap::new();
+    let mut hosts = BTreeMap::new();
     let place = |(zone, addr)| FailureDomains {
         zone: number(&mut zones, Cow::Borrowed(zone)),
         host: number(&mut hosts, host_of(addr)),
@@ -121,7 +122,8 @@ pub fn take_spread(
             let shares = |key: fn(FailureDomains) -> u32| {
                 chosen.iter().filter(|it| key(it.1) == key(rest[*at].1)).count()
             };
-            let (zone, host) = (shares(|place| place.zone), shares(|place| place.host));
+            let zone = shares(|place| place.zone);
+            let host = shares(|place| place.host);
             (scheme.is_some_and(|scheme| host >= scheme.parity()), zone, host)
         };
         let best = (0..rest.len()).min_by_key(neighbours)?;

@@ -67,7 +67,9 @@ fn counted(pieces: &[Piece]) -> Vec<(Range<u64>, u64)> {
         *borders.entry(blocks.start).or_default() += 1;
         *borders.entry(blocks.end).or_default() -= 1;
     }
-    let (mut counted, mut start, mut times) = (Vec::new(), 0, 0_u64);
+    let mut counted = Vec::new();
+    let mut start = 0;
+    let mut times = 0_u64;
     for (border, change) in borders {
         if times > 0 {
             counted.push((start..border, times));
@@ -113,7 +115,9 @@ pub(crate) fn differing(old: &[Piece], new: &[Piece], format: u32) -> [Vec<Piece
     }
     // For each version, `rests` holds the pieces that are still to be compared, and `passed` counts the blocks before
     // them.
-    let (mut rests, mut passed, mut differing) = ([old, new], [0_u64; 2], [Vec::new(), Vec::new()]);
+    let mut rests = [old, new];
+    let mut passed = [0_u64; 2];
+    let mut differing = [Vec::new(), Vec::new()];
     while let [[one, ..], [other, ..]] = rests {
         let is_same = one == other && passed[0] == passed[1];
         let behind = usize::from(passed[1] < passed[0]);
@@ -137,7 +141,8 @@ pub(crate) fn move_references<T: Tables>(
 ) -> Result<(), T::Error> {
     let same = |(old, new): &(&Piece, &Piece)| old == new;
     let start = old.iter().zip(new).take_while(same).count();
-    let (old, new) = (&old[start..], &new[start..]);
+    let old = &old[start..];
+    let new = &new[start..];
     let end = old.iter().rev().zip(new.iter().rev()).take_while(same).count();
     let mut borders: BTreeMap<u64, i64> = BTreeMap::new();
     for (pieces, change) in [(old, -1), (new, 1)] {
@@ -146,12 +151,15 @@ pub(crate) fn move_references<T: Tables>(
             *borders.entry(blocks.end).or_default() -= change;
         }
     }
-    let (mut lost, mut first, mut times) = (Vec::new(), 0, 0_i64);
+    let mut lost = Vec::new();
+    let mut first = 0;
+    let mut times = 0_i64;
     for (border, change) in borders {
         if times > 0 {
             add_references_in(tables, first..border, times.unsigned_abs())?;
         }
-        let (block, count) = (BlockId(first), border - first);
+        let block = BlockId(first);
+        let count = border - first;
         lost.extend((times..0).map(|_| Piece { first: block, count }));
         (first, times) = (border, times + change);
     }

@@ -91,7 +91,8 @@ pub fn plan_shards(
     size: u64,
     start: u64,
 ) -> Option<AllocationPlan> {
-    let (width, blocks) = (scheme.width(), blocks_in(size, plan.block_size));
+    let width = scheme.width();
+    let blocks = blocks_in(size, plan.block_size);
     if eligible.len() < width || size < MIN_CODED_BYTES || plan.block_size > MAX_CODED_BYTES {
         return None;
     }
@@ -278,7 +279,8 @@ mod tests {
             }
             for counts in [held, first] {
                 assert_eq!(counts.len(), n as usize, "every server takes part");
-                let (least, most) = (counts.values().min().unwrap(), counts.values().max().unwrap());
+                let least = counts.values().min().unwrap();
+                let most = counts.values().max().unwrap();
                 assert!(most - least <= 3, "{n} servers: {counts:?}");
             }
         }

@@ -66,9 +66,10 @@ pub(crate) fn place_to_write<T: ReadTables>(
     target: &Target,
 ) -> Result<Result<Dentry, Refusal>, T::Error> {
     let place = allowed!(context.place_to_write(tables, target, LastLink::Follow)?);
-    Ok(match place.entry.as_ref().is_some_and(Entry::is_directory) {
-        true => Err(refusals::is_a_directory(target).into()),
-        false => Ok(place),
+    Ok(if place.entry.as_ref().is_some_and(Entry::is_directory) {
+        Err(refusals::is_a_directory(target).into())
+    } else {
+        Ok(place)
     })
 }
 
@@ -128,17 +129,17 @@ pub(crate) fn allocate<T: Tables>(
     let mut growth = None;
     // A DataServer's rewrite does not enlarge the file, so it must not reserve quota that the user's own writes need.
     if !quotas.is_empty() && !context.access.only_rewrites() {
-        match staged {
-            true if request.is_reserved => {
+        if staged {
+            if request.is_reserved {
                 allowed!(quotas.check_replacing(tables, size)?);
                 growth = Some(None);
-            }
-            true => {
+            } else {
                 let credit = Credit::at(tables, &place, request.before)?;
                 size = allowed!(granted(tables, &quotas, credit, &request, plan.block_size)?);
                 growth = Some(Some(credit));
             }
-            false => allowed!(quotas.check_possible(tables, size)?),
+        } else {
+            allowed!(quotas.check_possible(tables, size)?);
         }
     }
     if staged && tables.counters()?.format >= WITH_LIMITS {
@@ -155,7 +156,9 @@ pub(crate) fn allocate<T: Tables>(
         }
         quotas.reserve(tables, &mut write, growth)?;
     }
-    let (inode, blocks, write) = (write.inode, run.clone(), WriteState::Open(write));
+    let inode = write.inode;
+    let blocks = run.clone();
+    let write = WriteState::Open(write);
     tables.put_run(&UsedRun { run, write })?;
     Ok(Ok(Outcome::Allocated { inode, blocks }))
 }
@@ -203,7 +206,8 @@ pub(crate) fn next_run<T: ReadTables>(
     size: u64,
     plan: &AllocationPlan,
 ) -> Result<Result<BlockRun, Refusal>, T::Error> {
-    let (count, counters) = (blocks_in(size, plan.block_size), tables.counters()?);
+    let count = blocks_in(size, plan.block_size);
+    let counters = tables.counters()?;
     if count >= stored_limit(&counters).saturating_sub(counters.next_block) {
         return Ok(Err(refusals::no_block_numbers().into()));
     }
@@ -271,9 +275,12 @@ fn granted<T: ReadTables>(
     // A failed `check` recalls write leases, which is wrong for a size that is only being tried. Older formats still
     // use `check`, because their behavior must not change.
     let only_tries = tables.counters()?.format >= WITH_SOFT_RECALLS;
-    let fits = |size| match only_tries {
-        true => Ok(quotas.allow(size, credit.growth(size))),
-        false => Ok(quotas.check(tables, size, credit.growth(size))?.is_ok()),
+    let fits = |size| {
+        if only_tries {
+            Ok(quotas.allow(size, credit.growth(size)))
+        } else {
+            Ok(quotas.check(tables, size, credit.growth(size))?.is_ok())
+        }
     };
     if least == request.size || fits(request.size)? {
         return Ok(Ok(request.size));
@@ -298,7 +305,8 @@ fn file_to_write<T: Tables>(
     let mut entry = match found {
         Some(entry) => entry,
         None => {
-            let (kind, attributes) = (EntryKind::empty_file(), AttributeChange::default());
+            let kind = EntryKind::empty_file();
+            let attributes = AttributeChange::default();
             allowed!(new_entry(
                 tables,
                 context,
@@ -384,7 +392,8 @@ pub(crate) fn review<T: Tables>(tables: &mut T, now: i64, runs: &[BlockId]) -> R
             writes += abandon_each(tables, now, &[first])?;
             continue;
         }
-        let (directory, name) = (write.parent, write.name.clone());
+        let directory = write.parent;
+        let name = write.name.clone();
         let entry = tables.entry(directory, &name)?;
         let quotas = Quotas::at(tables, directory)?;
         if quotas.check_open(tables, write.size)?.is_err() {

@@ -112,9 +112,10 @@ pub(crate) fn compose<T: Tables>(
     } = composition;
     let place = allowed!(place_to_write(tables, context, target)?);
     allowed!(check_condition(target, &place, condition));
-    let most = match tables.counters()?.format >= WITH_MANY_PIECES {
-        true => MAX_PIECES,
-        false => FEW_RUNS,
+    let most = if tables.counters()?.format >= WITH_MANY_PIECES {
+        MAX_PIECES
+    } else {
+        FEW_RUNS
     };
     let mut slices = Vec::new();
     let mut writes = BTreeSet::new();
@@ -159,9 +160,10 @@ pub(crate) fn compose<T: Tables>(
     {
         return Ok(Err(refusals::beyond_largest_file(size, most, target).into()));
     }
-    let claim = match is_judged_later {
-        true => Claim::Deferred,
-        false => Claim::of(slices.iter().map(|slice| &slice.used)),
+    let claim = if is_judged_later {
+        Claim::Deferred
+    } else {
+        Claim::of(slices.iter().map(|slice| &slice.used))
     };
     if let Err(refusal) = check_growth(tables, &place, size, successor, claim)? {
         abandon_refused(tables, context.now_ms, &Vec::from_iter(writes))?;
@@ -226,9 +228,10 @@ fn file_at<T: ReadTables>(
 ) -> Result<Result<Entry, Refusal>, T::Error> {
     // Older formats interpret every stamp as a time. There, the stamps that encode an object version mean a time in the
     // future.
-    let at = match VERSION_MOMENTS.contains(&at.0) && !has_versions(tables)? {
-        true => Stamp(VERSION_MOMENTS.end),
-        false => at,
+    let at = if VERSION_MOMENTS.contains(&at.0) && !has_versions(tables)? {
+        Stamp(VERSION_MOMENTS.end)
+    } else {
+        at
     };
     let place = allowed!(place_at(
         tables,

@@ -384,21 +384,24 @@ pub(crate) fn staged_run<T: ReadTables>(
 /// Checks that `size` bytes fit into the allocated blocks.
 pub(crate) fn check_room(target: &Target, size: u64, run: &BlockRun) -> Result<(), Refusal> {
     let room = run.count.saturating_mul(run.block_size);
-    match size <= room {
-        true => Ok(()),
-        false => Err(refusals::beyond_allocation(size, room, target).into()),
+    if size > room {
+        return Err(refusals::beyond_allocation(size, room, target).into());
     }
+    Ok(())
 }
 
 /// Checks the size that a client reports when no write of the file is open: the write was abandoned, or there was none.
 fn check_unchanged(target: &Target, size: u64, file: Option<&Entry>) -> Result<(), Refusal> {
     let has = file.map_or(0, |file| file.size);
-    match size == has {
+    if size != has {
+        return Err(refusals::no_open_write(has, size, target).into());
+    }
+    if file.is_some_and(Entry::is_patched) {
         // The client has tried to overwrite the existing blocks in place. That cannot have worked, because DataServers
         // accept no data for a patched block.
-        true if file.is_some_and(Entry::is_patched) => Err(refusals::patched_in_place(target).into()),
-        true => Ok(()),
-        false => Err(refusals::no_open_write(has, size, target).into()),
+        Err(refusals::patched_in_place(target).into())
+    } else {
+        Ok(())
     }
 }
 
@@ -439,9 +442,10 @@ pub(crate) fn put_version<T: Tables>(
             entry.inode = old.inode;
             entry.set_mtime(old.mtime());
         }
-        match old.inode == entry.inode {
-            true => spread(tables, context, (directory, &name), &entry, revision)?,
-            false => unlinked(tables, context, (directory, &name), &old)?,
+        if old.inode == entry.inode {
+            spread(tables, context, (directory, &name), &entry, revision)?;
+        } else {
+            unlinked(tables, context, (directory, &name), &old)?;
         }
         if old.inode == entry.inode
             && let EntryKind::File { open, .. } = &mut old.kind

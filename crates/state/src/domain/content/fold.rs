@@ -71,7 +71,8 @@ impl Folding {
     /// Merges (folds) adjacent `spans` of a file if the file has too many pieces or block runs. Returns `false` if the
     /// file still has more than `MAX_PIECES` runs.
     pub(super) fn fold<T: ReadTables>(&self, tables: &T, spans: &mut Vec<Span>) -> Result<bool, T::Error> {
-        let (mut room, pieces) = (MAX_FOLDED, count(spans));
+        let mut room = MAX_FOLDED;
+        let pieces = count(spans);
         if self.is_steady {
             let is_due = self.is_asked || pieces / STEP > self.pieces / STEP;
             if is_due && pieces >= FEW_PIECES {
@@ -118,7 +119,8 @@ impl Folding {
         room: &mut u64,
         only_if_cheap: bool,
     ) -> Result<(), T::Error> {
-        let (mut folded, mut left) = (Vec::new(), *room);
+        let mut folded = Vec::new();
+        let mut left = *room;
         for at in window.clone() {
             let Some((new, cost)) = self.as_new_blocks(tables, &spans[at], left)? else {
                 window.end = at;
@@ -155,12 +157,15 @@ impl Folding {
                 ..*span
             }
         };
-        let (mut blocks, mut spans, mut cost) = (first.0..first.0 + span.count(), Vec::new(), 0);
+        let mut blocks = first.0..first.0 + span.count();
+        let mut spans = Vec::new();
+        let mut cost = 0;
         if first.is_patched() && tables.next_extents(blocks.clone())?.is_none() {
             return Ok(Some((vec![part(blocks, SpanKind::Hole)], 0)));
         }
         while !blocks.is_empty() {
-            let (next, one) = (BlockId(blocks.start), blocks.start..blocks.start + 1);
+            let next = BlockId(blocks.start);
+            let one = blocks.start..blocks.start + 1;
             // Older formats look up each block of a hole separately. Those reads count as work, so they must stay
             // exactly as they are.
             let sought = if self.is_steady {
@@ -168,16 +173,20 @@ impl Folding {
             } else {
                 one.clone()
             };
-            let found = match first.is_patched() {
-                true => tables.next_extents(sought.clone())?,
-                false => Some((next, vec![Extent::whole(next, part(one, SpanKind::Hole).bytes)])),
+            let found = if first.is_patched() {
+                tables.next_extents(sought.clone())?
+            } else {
+                Some((next, vec![Extent::whole(next, part(one, SpanKind::Hole).bytes)]))
             };
             let hole = blocks.start..found.as_ref().map_or(sought.end, |(block, _)| block.0);
             blocks.start = hole.end;
-            match self.is_steady {
-                _ if hole.is_empty() => (),
-                true => spans.push(part(hole, SpanKind::Hole)),
-                false => spans.push(part(hole, SpanKind::Patch(Vec::new()))),
+            if !hole.is_empty() {
+                let kind = if self.is_steady {
+                    SpanKind::Hole
+                } else {
+                    SpanKind::Patch(Vec::new())
+                };
+                spans.push(part(hole, kind));
             }
             if let Some((block, extents)) = found {
                 if cost == most {

@@ -21,7 +21,9 @@ pub fn holes<T: ReadTables>(tables: &T, file: &Entry) -> Result<u64, T::Error> {
         return Ok(0);
     }
     let block_size = block_size_of(tables, file)?.unwrap_or(0);
-    let (mut left, mut holes, mut reads) = (file.size, 0_u64, 0..MAX_READS);
+    let mut left = file.size;
+    let mut holes = 0_u64;
+    let mut reads = 0..MAX_READS;
     for piece in file.pieces() {
         let mut bytes = left.min(piece.count.saturating_mul(block_size));
         left -= bytes;

@@ -95,9 +95,10 @@ pub(crate) fn block_size_of<T: ReadTables>(tables: &T, file: &Entry) -> Result<O
     Ok(tables.run_of(block)?.map(|used| {
         // The run's block size can mislead: a composed file may begin with the short last block of a file that has
         // larger blocks.
-        match file.is_uneven() || used.bytes_of(block) == file.size {
-            true => used.run.block_size,
-            false => used.bytes_of(block),
+        if file.is_uneven() || used.bytes_of(block) == file.size {
+            used.run.block_size
+        } else {
+            used.bytes_of(block)
         }
     }))
 }
@@ -107,7 +108,8 @@ impl Layout {
     /// same size, only one block run needs to be read.
     pub(crate) fn of<T: ReadTables>(tables: &T, file: &Entry, block_size: u64) -> Result<Layout, T::Error> {
         let block_size = block_size_of(tables, file)?.unwrap_or(block_size);
-        let (mut spans, mut size) = (Vec::with_capacity(file.pieces().len()), 0);
+        let mut spans = Vec::with_capacity(file.pieces().len());
+        let mut size = 0;
         let mut push = |bytes, block_size, first| {
             let span = Span {
                 bytes,
@@ -190,7 +192,8 @@ impl Layout {
         if kept == 0 {
             return start;
         }
-        let (rest, border) = (span.split_off(kept), start + span.bytes);
+        let rest = span.split_off(kept);
+        let border = start + span.bytes;
         self.spans.insert(border, rest);
         border
     }
@@ -328,7 +331,8 @@ impl Layout {
 
     /// Punches a hole: fills `range` with zeros, but never beyond the end of the file.
     pub(crate) fn punch<T: ReadTables>(&mut self, tables: &T, range: Range<u64>) -> Result<(), T::Error> {
-        let (mut from, to) = (range.start, range.end.min(self.size));
+        let mut from = range.start;
+        let to = range.end.min(self.size);
         if from >= to {
             return Ok(());
         }

@@ -48,7 +48,8 @@ pub(crate) fn record<T: Tables>(
     mut folding: Folding,
     file: &impl Display,
 ) -> Result<Result<Patched, Refusal>, T::Error> {
-    let (size, inherited) = (layout.size(), std::mem::take(&mut layout.inherited));
+    let size = layout.size();
+    let inherited = std::mem::take(&mut layout.inherited);
     let mut spans = Vec::new();
     let mut bounds = Bounds {
         size,
@@ -263,12 +264,14 @@ fn new_run<T: Tables>(
     spans: &[Span],
     replication: u32,
 ) -> Result<Result<BlockId, Refusal>, T::Error> {
-    let (mut counters, count) = (tables.counters()?, spans.iter().map(Span::count).sum());
+    let mut counters = tables.counters()?;
+    let count = spans.iter().map(Span::count).sum();
     let Some(first) = extents::draw(&mut counters, count) else {
         return Ok(Err(refusals::no_block_numbers().into()));
     };
     tables.put_counters(counters)?;
-    let (blocks, size) = (Piece { first, count }, spans.iter().map(|span| span.bytes).sum());
+    let blocks = Piece { first, count };
+    let size = spans.iter().map(|span| span.bytes).sum();
     tables.put_run(&UsedRun::patched(
         blocks,
         spans[0].block_size,

@@ -82,17 +82,16 @@ pub(crate) fn stage<T: Tables>(
         let why = format!("allocation of {size} bytes without a sound plan: {target}");
         return Ok(Err(Refusal::invalid_argument(why)));
     };
-    let (place, found) = match ahead {
-        true => (
+    let (place, found) = if ahead {
+        (
             allowed!(context.place_to_write(tables, target, LastLink::Keep)?),
             None,
-        ),
-        false => {
-            let found = allowed!(regular_file(tables, context.to_write(), file, Stamp::PRESENT)?);
-            plan.block_size = block_size_of(tables, &found.entry)?.unwrap_or(plan.block_size);
-            replication::fit_plan(tables, &mut plan, &found.entry)?;
-            (found.clone().into(), Some(found))
-        }
+        )
+    } else {
+        let found = allowed!(regular_file(tables, context.to_write(), file, Stamp::PRESENT)?);
+        plan.block_size = block_size_of(tables, &found.entry)?.unwrap_or(plan.block_size);
+        replication::fit_plan(tables, &mut plan, &found.entry)?;
+        (found.clone().into(), Some(found))
     };
     let run = allowed!(next_run(tables, size, &plan)?);
     if run.count > MAX_ALLOCATED_BLOCKS {
@@ -122,7 +121,9 @@ pub(crate) fn stage<T: Tables>(
         reservation: None,
     };
     quotas.reserve(tables, &mut write, Totals::default())?;
-    let (inode, blocks, write) = (file.inode, run.clone(), WriteState::Open(write));
+    let inode = file.inode;
+    let blocks = run.clone();
+    let write = WriteState::Open(write);
     tables.put_run(&UsedRun { run, write })?;
     Ok(Ok(Outcome::Allocated { inode, blocks }))
 }
@@ -156,7 +157,8 @@ fn write_or_refuse<T: Tables>(
         &write.file,
         Stamp::PRESENT
     )?);
-    let (old, now) = (&found.entry, context.now_ms);
+    let old = &found.entry;
+    let now = context.now_ms;
     if write.expected_size.is_some_and(|size| size != old.size) || is_overtaken(context, write, old) {
         return Ok(Err(refusals::written_meanwhile(target).into()));
     }
@@ -215,7 +217,9 @@ fn write_or_refuse<T: Tables>(
         target
     )?);
     patched.split_runs(tables, old.pieces(), context.format)?;
-    let (mut entry, replaced, revision) = (old.clone(), old.since, revision_of(tables, write, &found)?);
+    let mut entry = old.clone();
+    let replaced = old.since;
+    let revision = revision_of(tables, write, &found)?;
     if revision != Revision::Rewrite && patched.pieces != old.pieces() {
         if let EntryKind::File { checksums, .. } = &mut entry.kind {
             *checksums = Checksums::default();

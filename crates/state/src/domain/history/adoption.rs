@@ -20,12 +20,13 @@ const MINUTE_MS: i64 = 60_000;
 
 /// Returns the range of history entries that must be migrated when the state switches to the format `WITH_VERSIONS`.
 pub(crate) fn begin<T: ReadTables>(tables: &T, counters: &Counters) -> Result<Adoption, T::Error> {
-    Ok(match counters.keeps_versions {
-        true => Adoption {
+    Ok(if counters.keeps_versions {
+        Adoption {
             done: tables.expiry_position()?.until,
             last: counters.last_stamp,
-        },
-        false => Adoption::default(),
+        }
+    } else {
+        Adoption::default()
     })
 }
 
@@ -77,9 +78,10 @@ fn adopt<T: Tables>(
         Change::Deleted | Change::Modified => false,
     });
     let mut adopted = past.clone();
-    match lives_on {
-        true => adopted.role = Role::NONE,
-        false => adopted.role.kept = past.is_version() || past.is_marker(),
+    if lives_on {
+        adopted.role = Role::NONE;
+    } else {
+        adopted.role.kept = past.is_version() || past.is_marker();
     }
     file_past(tables, key.directory, &key.name, Some(&past), &adopted)
 }

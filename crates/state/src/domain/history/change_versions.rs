@@ -169,9 +169,10 @@ pub(crate) fn unlist<T: Tables>(
     let VersionRecord { directory, name, .. } = &version.record;
     let old = as_past(tables, context, view, &version.record)?;
     let mut past = old.clone();
-    match version.is_marker {
-        true => past.role.no_marker = true,
-        false => past.role.no_version = true,
+    if version.is_marker {
+        past.role.no_marker = true;
+    } else {
+        past.role.no_version = true;
     }
     past.role.kept &= past.is_version() || past.is_marker();
     file_past(tables, *directory, name, Some(&old), &past)?;
@@ -202,9 +203,10 @@ pub(crate) fn erase<T: Tables>(
         match kind {
             RecordKind::Past(past) if past.until < stored => break,
             RecordKind::Past(past) if past.entry.stored() == stored && !past.is_version() => {
-                match past.is_marker() {
-                    true => strip(tables, context.now_ms, directory, &name, &past)?,
-                    false => remove_past(tables, context.now_ms, directory, &name, &past)?,
+                if past.is_marker() {
+                    strip(tables, context.now_ms, directory, &name, &past)?
+                } else {
+                    remove_past(tables, context.now_ms, directory, &name, &past)?
                 }
             }
             RecordKind::Past(_) | RecordKind::File(_) | RecordKind::Folder(_) => {}

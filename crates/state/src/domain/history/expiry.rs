@@ -60,9 +60,10 @@ pub fn has_restored_history<T: ReadTables>(tables: &T) -> Result<bool, T::Error>
 /// the DataServers' `capacity` free. The result ranges from 0, when enough space is free, to 1, when no space is free.
 pub fn share_for_space(free: u64, capacity: u64, min_free: f64) -> f64 {
     let wanted = capacity as f64 * min_free;
-    match wanted > 0.0 {
-        true => (1.0 - free as f64 / wanted).clamp(0.0, 1.0),
-        false => 0.0,
+    if wanted > 0.0 {
+        (1.0 - free as f64 / wanted).clamp(0.0, 1.0)
+    } else {
+        0.0
     }
 }
 
@@ -243,9 +244,11 @@ fn forget<T: Tables>(
         Some(record) => record.deleted == Some(past.until),
         None => past.ended_by == Change::Deleted, // the record has expired already
     };
-    match was_deleted_here {
-        true => expire_directory(tables, past.entry.inode, FOREVER),
-        false => Ok(()), // the directory continued to exist after this entry ended
+    if was_deleted_here {
+        expire_directory(tables, past.entry.inode, FOREVER)
+    } else {
+        // the directory continued to exist after this entry ended
+        Ok(())
     }
 }
 
@@ -312,9 +315,10 @@ pub(crate) fn expire_if_passed<T: Tables>(
         directory,
         name: name.to_owned(),
     };
-    match key <= tables.expiry_position()? {
-        true => expire(tables, now, &key, &past, false),
-        false => Ok(()),
+    if key <= tables.expiry_position()? {
+        expire(tables, now, &key, &past, false)
+    } else {
+        Ok(())
     }
 }
 
@@ -328,11 +332,12 @@ fn expire<T: Tables>(
     is_next: bool,
 ) -> Result<(), T::Error> {
     // Compare the deletion stamps, because the directory may have been restored and deleted again later.
-    let deleted = match past.entry.is_directory() {
-        true => tables
+    let deleted = if past.entry.is_directory() {
+        tables
             .directory(past.entry.inode)?
-            .filter(|record| record.deleted == Some(key.until)),
-        false => None,
+            .filter(|record| record.deleted == Some(key.until))
+    } else {
+        None
     };
     let is_kept = (past.role.kept || deleted.as_ref().is_some_and(|record| record.retained))
         && tables.directory(key.directory)?.is_some();

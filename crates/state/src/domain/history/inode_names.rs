@@ -37,9 +37,10 @@ const CHECKED_BY_DELETE: usize = 16;
 /// Returns the `Names` record of a file, if it has one. Older formats have no such records, and skip the lookup so that
 /// their counted work does not change.
 fn recorded<T: ReadTables>(tables: &T, entry: &Entry) -> Result<Option<Names>, T::Error> {
-    match tables.counters()?.format >= WITH_MOUNTS && !entry.is_directory() {
-        true => tables.names(entry.inode),
-        false => Ok(None),
+    if tables.counters()?.format >= WITH_MOUNTS && !entry.is_directory() {
+        tables.names(entry.inode)
+    } else {
+        Ok(None)
     }
 }
 
@@ -67,7 +68,8 @@ pub(crate) fn present_other_names<T: Tables>(
     place: Name<'_>,
     entry: &Entry,
 ) -> Result<Vec<(InodeId, String)>, T::Error> {
-    let (mut present, mut copies) = (Vec::new(), Vec::new());
+    let mut present = Vec::new();
+    let mut copies = Vec::new();
     for (directory, name) in other_names(tables, place, entry)? {
         if is_in_tree(tables, directory)? {
             present.push((directory, name));
@@ -275,9 +277,10 @@ pub(crate) fn end_forward<T: Tables>(tables: &mut T, now: i64, through: Stamp) -
     tables.remove_forward(stamp, inode)?;
     if let Some(mut names) = tables.names(inode)? {
         names.queued = None;
-        match tables.is_held(inode)? {
-            true => tables.put_names(inode, &names)?,
-            false => remove(tables, now, inode, names)?,
+        if tables.is_held(inode)? {
+            tables.put_names(inode, &names)?;
+        } else {
+            remove(tables, now, inode, names)?;
         }
     }
     Ok(true)

@@ -177,7 +177,8 @@ impl<'t, T: ReadTables> Walk<'t, T> {
         else {
             return Ok(None);
         };
-        let (tables, deletion) = (self.tables, self.deletion_of(directory)?);
+        let tables = self.tables;
+        let deletion = self.deletion_of(directory)?;
         let gone = deletion.map_or(Stamp::PRESENT, |deletion| deletion.at);
         if let Some(until) = until {
             if let Some((name, past)) = tables.next_past(directory, &name, until)? {
@@ -264,7 +265,8 @@ impl<'t, T: ReadTables> Walk<'t, T> {
         if let Some((_, deletion)) = self.ended.filter(|(asked, _)| *asked == directory) {
             return Ok(deletion);
         }
-        let (mut above, mut deletion) = (directory, None);
+        let mut above = directory;
+        let mut deletion = None;
         while above != InodeId::ROOT && deletion.is_none() {
             let record = self.tables.directory(above)?;
             let (at, retained) = match &record {

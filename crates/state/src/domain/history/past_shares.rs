@@ -113,9 +113,10 @@ impl Shares {
     }
 
     fn weight<T: ReadTables>(&self, tables: &T, past: &PastEntry) -> Result<u64, T::Error> {
-        let record = match past.entry.is_directory() {
-            true => tables.directory(past.entry.inode)?,
-            false => None,
+        let record = if past.entry.is_directory() {
+            tables.directory(past.entry.inode)?
+        } else {
+            None
         };
         let deleted = record.filter(|record| record.deleted == Some(past.until));
         let below = deleted.map(|record| record.totals).unwrap_or_default();
@@ -151,7 +152,8 @@ impl Sums {
     /// history. Also returns the total size of their history. Returns `None` if the oldest history should expire
     /// regardless of its directory.
     pub fn heavy(&self) -> Option<(BTreeSet<InodeId>, u64)> {
-        let (mut heavy, mut weight) = (BTreeSet::new(), 0_u64);
+        let mut heavy = BTreeSet::new();
+        let mut weight = 0_u64;
         for (&(directory, limit), &sum) in &self.owners {
             if limit.is_some_and(|limit| sum > limit) || sum > self.all / 2 {
                 heavy.insert(directory);

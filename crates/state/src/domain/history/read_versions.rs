@@ -69,14 +69,16 @@ impl View {
         needs_all: bool,
     ) -> Result<Vec<Entry>, T::Error> {
         let mut leads = Vec::from_iter(tables.entry(directory, name)?);
-        let (mut has_file, mut until) = (leads.iter().any(Entry::is_file), Stamp::PRESENT);
+        let mut has_file = leads.iter().any(Entry::is_file);
+        let mut until = Stamp::PRESENT;
         while (needs_all || !has_file)
             && let Some(past) = tables.past_before(directory, name, until)?
         {
             until = past.until.before();
-            let is_lead = match past.entry.is_directory() {
-                true => self.enters(tables, &past)?,
-                false => past.entry.is_file() && !std::mem::replace(&mut has_file, true),
+            let is_lead = if past.entry.is_directory() {
+                self.enters(tables, &past)?
+            } else {
+                past.entry.is_file() && !std::mem::replace(&mut has_file, true)
             };
             leads.extend(is_lead.then_some(past.entry));
         }
@@ -179,7 +181,9 @@ impl Records {
 
     pub(crate) fn next<T: ReadTables>(&mut self, tables: &T) -> Result<Option<VersionRecord>, T::Error> {
         while let Some(step) = self.way.last_mut() {
-            let (directory, depth, deleted) = (step.directory, step.depth, step.deleted);
+            let directory = step.directory;
+            let depth = step.depth;
+            let deleted = step.deleted;
             let name = self.names.get(depth).map_or(ITSELF, String::as_str);
             let is_last = depth + 1 >= self.names.len();
             self.read += 1;
@@ -447,7 +451,8 @@ impl Versions {
     }
 
     fn version(&mut self, record: VersionRecord) -> Version {
-        let (entry, has_ids) = (record.entry(), self.records.view.has_ids);
+        let entry = record.entry();
+        let has_ids = self.records.view.has_ids;
         let stored = entry.stored();
         let id = match (has_ids, entry.origin.has_id) {
             (true, false) => id_of_gateway(entry),
@@ -466,9 +471,12 @@ impl Versions {
         id: Option<String>,
         is_marker: bool,
     ) -> Version {
-        let id = id.unwrap_or_else(|| match std::mem::replace(&mut self.has_null, true) {
-            false => NULL.to_owned(),
-            true => version_id(stored.0),
+        let id = id.unwrap_or_else(|| {
+            if std::mem::replace(&mut self.has_null, true) {
+                version_id(stored.0)
+            } else {
+                NULL.to_owned()
+            }
         });
         Version {
             id,
@@ -524,10 +532,8 @@ fn place_of_version<T: ReadTables>(
     (start, behind): Start,
     stored: Stamp,
 ) -> Result<Result<Dentry, Refusal>, T::Error> {
-    let (names, is_behind_link) = (
-        Vec::from_iter(target.path.names().skip(behind).map(String::from)),
-        behind > 0,
-    );
+    let names = Vec::from_iter(target.path.names().skip(behind).map(String::from));
+    let is_behind_link = behind > 0;
     let demand = if is_behind_link {
         demand.behind_link()
     } else {
@@ -572,10 +578,13 @@ fn behind_links<T: ReadTables>(
     target: &Target,
 ) -> Result<(Start, Vec<Start>), T::Error> {
     let names: Vec<String> = target.path.names().map(String::from).collect();
-    let (mut last, mut earlier, mut directory) = ((target.directory, 0), Vec::new(), target.directory);
-    let demand = match tables.counters()?.format >= WITH_RIGHTS_ON_THE_WAY {
-        true => demand.to_see(),
-        false => Demand::UNCHECKED,
+    let mut last = (target.directory, 0);
+    let mut earlier = Vec::new();
+    let mut directory = target.directory;
+    let demand = if tables.counters()?.format >= WITH_RIGHTS_ON_THE_WAY {
+        demand.to_see()
+    } else {
+        Demand::UNCHECKED
     };
     for (index, name) in names.iter().enumerate().take(names.len().saturating_sub(1)) {
         let mut entry = tables.entry(directory, name)?;

@@ -52,7 +52,8 @@ pub(crate) fn unseen_before<T: ReadTables>(
     name: &str,
     past: &PastEntry,
 ) -> Result<Option<PastEntry>, T::Error> {
-    let (entry, ended_by) = (&past.entry, past.ended_by);
+    let entry = &past.entry;
+    let ended_by = past.ended_by;
     let is_interim = past.is_interim() && tables.counters()?.format >= WITH_INTERIM_VERSIONS;
     // Many programs empty a file before they write it, so the content before that is the previous content.
     let is_emptied = entry.size == 0 && tables.counters()?.format >= WITH_UNDO_OF_STEPS;
@@ -104,7 +105,8 @@ pub(crate) fn is_promised<T: ReadTables>(
     entry: &Entry,
     until: Stamp,
 ) -> Result<bool, T::Error> {
-    let (since, counters) = (entry.first(), tables.counters()?);
+    let since = entry.first();
+    let counters = tables.counters()?;
     // An entry that was valid at the horizon is kept. Its predecessor may already have expired, so only this entry can
     // show the state at the horizon.
     let stood_at_horizon = (since..until).contains(&counters.horizon);

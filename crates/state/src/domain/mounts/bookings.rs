@@ -51,8 +51,10 @@ pub(super) fn book<T: Tables>(
     session: u64,
     quotas: &[(InodeId, Directory)],
 ) -> Result<Outcome, T::Error> {
-    let (leases, quota) = (&mut Leases(tables), quotas[0].0);
-    let (own, mut room) = (bookings::room(leases, session, quota.0)?, MOST);
+    let leases = &mut Leases(tables);
+    let quota = quotas[0].0;
+    let own = bookings::room(leases, session, quota.0)?;
+    let mut room = MOST;
     for (inode, record) in quotas {
         let others = bookings::booked(leases, inode.0)?.each(own, u64::saturating_sub);
         let free = free(record, taken(record)).each(others, u64::saturating_sub);
@@ -82,7 +84,9 @@ pub(crate) fn use_room<T: Tables>(
         ClientOp::Create { target, .. } => (target, 0, 1),
         ClientOp::Write(write) if write.truncate.is_none() && write.extend_to == 0 => {
             let end = write.ranges.iter().try_fold(0_u64, |end, range| {
-                range.offset.is_none_or(|at| at == end).then_some(())?;
+                if range.offset.is_some_and(|at| at != end) {
+                    return None;
+                }
                 end.checked_add(length(&range.source))
             });
             (&write.file.target, end.unwrap_or(u64::MAX), 0)
@@ -92,10 +96,8 @@ pub(crate) fn use_room<T: Tables>(
     let Some(session) = context.session.filter(|_| context.format >= WITH_BOOKINGS) else {
         return Ok(false);
     };
-    let (quotas, adds) = (
-        numbers(&quotas_above(tables, target.directory)?),
-        Room { bytes, files },
-    );
+    let quotas = numbers(&quotas_above(tables, target.directory)?);
+    let adds = Room { bytes, files };
     let (Some(&quota), 1, true) = (
         quotas.first(),
         target.path.names().count(),
@@ -124,7 +126,8 @@ pub(crate) fn takes_booked_room<T: ReadTables>(
     // Check the usage both with and without reservations. Finalizing a write turns reserved room into used room, and
     // that reservation may have exceeded the quota.
     Ok([taken, used].into_iter().any(|counted| {
-        let (more, free) = (counted(&now).minus(counted(before)), free(&now, counted(&now)));
+        let more = counted(&now).minus(counted(before));
+        let free = free(&now, counted(&now));
         more.bytes > 0 && free.bytes < booked.bytes || more.files > 0 && free.files < booked.files
     }))
 }

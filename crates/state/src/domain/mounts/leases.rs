@@ -123,7 +123,8 @@ pub(crate) fn flush_of_user<T: Tables>(
         return Ok(None);
     }
     let sessions = tables.sessions()?.into_iter().filter(|it| it.user == user);
-    let (sessions, mut directories) = (Vec::from_iter(sessions.map(|it| it.id.0)), Vec::new());
+    let sessions = Vec::from_iter(sessions.map(|it| it.id.0));
+    let mut directories = Vec::new();
     for path in paths.iter().filter_map(|path| CleanPath::parse(path).ok()) {
         let found = find(
             tables,
@@ -289,9 +290,10 @@ fn take<T: Tables>(
         let way = way_from(tables, directory)?;
         if let Some((_, need)) = table::take(&mut Leases(&mut *tables), by, generation, &way, mode, manner)? {
             tables.claim(directory, need);
-            return match quotas.is_empty() {
-                true => Ok(Ok(Outcome::Changed)),
-                false => bookings::book(tables, by.session, &quotas).map(Ok),
+            return if quotas.is_empty() {
+                Ok(Ok(Outcome::Changed))
+            } else {
+                bookings::book(tables, by.session, &quotas).map(Ok)
             };
         }
     }

@@ -70,9 +70,10 @@ pub(crate) fn release_hold<T: Tables>(tables: &mut T, id: SessionId, inode: Inod
         session.holds = session.holds.saturating_sub(size_of_hold(&hold));
         tables.put_session(&session)?;
     }
-    match tables.is_held(inode)? {
-        true => Ok(()),
-        false => unpinned(tables, inode),
+    if tables.is_held(inode)? {
+        Ok(())
+    } else {
+        unpinned(tables, inode)
     }
 }
 
@@ -161,9 +162,10 @@ pub(crate) fn lock<T: Tables>(
 }
 
 fn right_for(lock: &Lock) -> Right {
-    match lock.is_exclusive && !lock.is_flock {
-        true => Right::Write,
-        false => Right::Read,
+    if lock.is_exclusive && !lock.is_flock {
+        Right::Write
+    } else {
+        Right::Read
     }
 }
 

@@ -232,7 +232,8 @@ pub(crate) fn tidy<T: Tables>(
     for &id in ended {
         end(tables, id)?;
     }
-    let (mut ended, mut records) = (ended.iter().copied().peekable(), 0);
+    let mut ended = ended.iter().copied().peekable();
+    let mut records = 0;
     while records < CLEARED_AT_ONCE && !tables.has_done_enough() {
         if let Some(&id) = ended.peek() {
             match tables.first_hold_of(id)? {

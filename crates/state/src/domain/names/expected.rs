@@ -28,11 +28,13 @@ pub(crate) fn check<T: ReadTables>(
             let Ok(found) = resolve(tables, context.to_write(), file, Stamp::PRESENT)? else {
                 return Ok(Ok(()));
             };
-            let (mode, uid) = (found.entry.attributes.mode, found.entry.attributes.uid);
+            let mode = found.entry.attributes.mode;
+            let uid = found.entry.attributes.uid;
             if expected.mode.is_some_and(|it| it != mode) || expected.owner.is_some_and(|it| it != uid) {
                 return Ok(Err(refusals::other_mode(&file.target).into()));
             }
-            let (has, path) = (&found.entry.attributes.extended, &file.target);
+            let has = &found.entry.attributes.extended;
+            let path = &file.target;
             return Ok(attributes.extended.keys().try_for_each(|name| {
                 match (expected.has_attributes, has.contains_key(name)) {
                     (Some(true), false) => Err(refusals::no_attribute(name, path).into()),

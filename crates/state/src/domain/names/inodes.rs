@@ -248,9 +248,10 @@ fn allowed_revision<T: ReadTables>(
         }
         Revision::Rewrite => false,
     };
-    Ok(match is_locked(tables, context.now_ms, old)? && !is_harmless() {
-        true => Revision::NEW,
-        false => revision,
+    Ok(if is_locked(tables, context.now_ms, old)? && !is_harmless() {
+        Revision::NEW
+    } else {
+        revision
     })
 }
 
@@ -273,9 +274,10 @@ pub(crate) fn check_other_names<T: ReadTables>(
     old: &Entry,
     size: u64,
 ) -> Result<Result<(), Refusal>, T::Error> {
-    let others = match size > old.size {
-        true => other_names(tables, place, old)?,
-        false => Vec::new(),
+    let others = if size > old.size {
+        other_names(tables, place, old)?
+    } else {
+        Vec::new()
     };
     for (directory, _) in &others {
         if is_in_tree(tables, *directory)? {

@@ -42,9 +42,10 @@ pub(crate) fn link<T: Tables>(
     }
     let new = (place.directory, place.name.as_str());
     if found.directory == HIDDEN {
-        return match is_linkable(tables, context, file.inode)? {
-            true => tables.all_or_none(|tables| give_first_name(tables, context, &found, new)),
-            false => Ok(Err(Refusal::not_found(format!("not found: {}", file.target)))),
+        return if is_linkable(tables, context, file.inode)? {
+            tables.all_or_none(|tables| give_first_name(tables, context, &found, new))
+        } else {
+            Ok(Err(Refusal::not_found(format!("not found: {}", file.target))))
         };
     }
     for (directory, name) in [found.place(), new] {
@@ -169,7 +170,8 @@ pub(crate) fn set_inode<T: Tables>(
     atime: Option<Time>,
 ) -> Result<Applied, T::Error> {
     let found = allowed!(resolve(tables, context.to_write(), file, Stamp::PRESENT)?);
-    let (old, record) = (&found.entry, tables.directory(found.entry.inode)?);
+    let old = &found.entry;
+    let record = tables.directory(found.entry.inode)?;
     let mut entry = old.clone();
     allowed!(set_attributes_of(&mut entry, change));
     if let Some(mtime) = mtime {

@@ -158,7 +158,8 @@ pub(crate) fn create<T: Tables>(
         NewKind::Symlink(to) => (EntryKind::Symlink { target: to.clone() }, None),
     };
     if kind == EntryKind::Directory {
-        let (place, new) = ((place.directory, place.name.as_str()), Attributes::new_for(&kind));
+        let place = (place.directory, place.name.as_str());
+        let new = Attributes::new_for(&kind);
         allowed!(check_settings(tables, context, target, place, &new, attributes)?);
     }
     let entry = new_entry(
@@ -239,9 +240,10 @@ pub(crate) fn require<T: Tables>(
 ) -> Result<Applied, T::Error> {
     let demand = context.access.to(Right::Read);
     let (_, _, entry) = allowed!(existing(tables, demand, target, LastLink::Follow)?);
-    Ok(match entry.since == version {
-        true => Ok(Outcome::Changed),
-        false => Err(refusals::other_version_required(target).into()),
+    Ok(if entry.since == version {
+        Ok(Outcome::Changed)
+    } else {
+        Err(refusals::other_version_required(target).into())
     })
 }
 
@@ -292,9 +294,10 @@ pub(crate) fn delete<T: Tables>(
     let weight = weight(tables, &entry)?;
     tables.remove_entry(directory, &name)?;
     mark_deleted(tables, context, (directory, &name), &entry)?;
-    match is_short_lived(tables, context, (directory, &name), &entry)? {
-        true => remove_references(tables, context.now_ms, &entry)?,
-        false => retire(tables, context, directory, &name, entry, Change::Deleted)?,
+    if is_short_lived(tables, context, (directory, &name), &entry)? {
+        remove_references(tables, context.now_ms, &entry)?;
+    } else {
+        retire(tables, context, directory, &name, entry, Change::Deleted)?;
     }
     add_totals(tables, directory, weight.reversed(), Some(context.time))?;
     deleted(tables, context, directory, &name)?;

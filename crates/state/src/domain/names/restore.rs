@@ -77,9 +77,10 @@ pub(crate) fn copy<T: Tables>(
 ) -> Result<Applied, T::Error> {
     let to_read = context.access.to(Right::Read);
     let source = allowed!(
-        match VERSION_MOMENTS.contains(&at.0) && context.format < WITH_SAFE_UNDO {
-            true => place_of(tables, to_read, from, at, LastLink::Keep)?.map_err(|it| it.or_not_found(from)),
-            false => place_at(tables, to_read, from, at, LastLink::Keep)?,
+        if VERSION_MOMENTS.contains(&at.0) && context.format < WITH_SAFE_UNDO {
+            place_of(tables, to_read, from, at, LastLink::Keep)?.map_err(|it| it.or_not_found(from))
+        } else {
+            place_at(tables, to_read, from, at, LastLink::Keep)?
         }
     );
     let Some(mut source) = source.entry else {
@@ -113,7 +114,8 @@ pub(crate) fn copy<T: Tables>(
             &source.attributes,
             administers, has_versions, is_of_moment,
         )
-        && let (at, complete) = (last.deletion.at.before(), attributes.access != RESTORING)
+        && let at = last.deletion.at.before()
+        && let complete = attributes.access != RESTORING
         && put_back(tables, context, last, attributes, place.clone())?.is_ok()
     {
         return Ok(Ok(Outcome::Restored { at, complete }));
@@ -190,9 +192,10 @@ fn put_copy<T: Tables>(
         Some(old) => weight(tables, old)?,
         None => Growth::default(),
     };
-    let growth = match source.is_directory() {
-        true => Growth::NEW_DIRECTORY,
-        false => Growth::new(source.size as i64, 1).minus(replaced),
+    let growth = if source.is_directory() {
+        Growth::NEW_DIRECTORY
+    } else {
+        Growth::new(source.size as i64, 1).minus(replaced)
     };
     let stays = what_stays(tables, directory, &name, old.as_ref())?;
     allowed!(check_quotas(tables, directory, growth.plus(stays), &[])?);
@@ -282,10 +285,14 @@ impl Versions {
     fn next<T: ReadTables>(&mut self, tables: &T, name: &str) -> Result<Option<(Entry, Stamp)>, T::Error> {
         let ended = self.until;
         let begins = !std::mem::replace(&mut self.begun, true);
-        let found = match begins {
-            true if ended == Stamp::PRESENT => tables.entry(self.directory, name)?,
-            true => entry_at(tables, self.directory, name, ended.before())?,
-            false => None,
+        let found = if begins {
+            if ended == Stamp::PRESENT {
+                tables.entry(self.directory, name)?
+            } else {
+                entry_at(tables, self.directory, name, ended.before())?
+            }
+        } else {
+            None
         };
         let found = match found {
             Some(entry) => Some((entry, ended)),
@@ -330,7 +337,8 @@ fn find_lost<T: ReadTables>(
             }
             Some((_, Stamp::PRESENT)) => {} // the current version needs no restore
             Some((entry, ended)) => {
-                let (directory, at) = (versions.directory, ended.before());
+                let directory = versions.directory;
+                let at = ended.before();
                 return Ok(Some(Lost { directory, entry, at }));
             }
         }
@@ -391,9 +399,10 @@ pub(crate) fn restore<T: Tables>(
     // Check the right before searching, so that an unauthorized caller cannot learn what was deleted.
     let asked = real_path(tables, from.directory, &names.join("/"))?;
     allowed!(demand.check_path(asked.as_deref(), from));
-    let lost = match is_in_tree(tables, from.directory)? {
-        true => find_lost(tables, from.directory, &names)?,
-        false => None,
+    let lost = if is_in_tree(tables, from.directory)? {
+        find_lost(tables, from.directory, &names)?
+    } else {
+        None
     };
     let not_found = || Refusal::not_found(format!("nothing was deleted: {from}"));
     let Lost { directory, entry, at } = allowed!(lost.ok_or_else(not_found));
@@ -417,9 +426,10 @@ pub(crate) fn restore<T: Tables>(
         ))
         .into()));
     }
-    let deletion = match entry.is_directory() {
-        true => deletion_of(tables, entry.inode)?,
-        false => None,
+    let deletion = if entry.is_directory() {
+        deletion_of(tables, entry.inode)?
+    } else {
+        None
     };
     // Object versions must stay in their bucket. So a deleted folder that holds versions is attached again only at its
     // original path, and is copied otherwise.
@@ -428,7 +438,8 @@ pub(crate) fn restore<T: Tables>(
             || context.format < WITH_SAFE_UNDO
             || !tables.directory(deletion.top)?.is_some_and(|top| top.retained))
     {
-        let (at, complete) = (deletion.at.before(), true);
+        let at = deletion.at.before();
+        let complete = true;
         let last = allowed!(deleted(tables, entry.inode, deletion)?);
         let mut attributes = last.entry.attributes.clone();
         if !is_in_place {
@@ -478,12 +489,11 @@ fn deleted<T: ReadTables>(
 ) -> Result<Result<Deleted, Refusal>, T::Error> {
     let not_found = || Refusal::not_found(format!("directory {inode} has expired"));
     let record = allowed!(tables.directory(inode)?.ok_or_else(not_found));
-    let entry = match deletion.top == inode {
-        true => {
-            let past = tables.past_before(record.parent, &record.name, deletion.at)?;
-            past.map(|past| past.entry)
-        }
-        false => tables.entry(record.parent, &record.name)?,
+    let entry = if deletion.top == inode {
+        let past = tables.past_before(record.parent, &record.name, deletion.at)?;
+        past.map(|past| past.entry)
+    } else {
+        tables.entry(record.parent, &record.name)?
     };
     let entry = allowed!(entry.filter(|entry| entry.inode == inode).ok_or_else(not_found));
     Ok(Ok(Deleted {
@@ -529,9 +539,10 @@ fn put_back<T: Tables>(
     )?);
     let growth = weight(tables, &entry)?;
     // A retained directory already counts against the quotas above its old path, so those quotas are skipped.
-    let counted = match is_retained {
-        true => with_those_above(tables, record.parent)?,
-        false => Vec::new(),
+    let counted = if is_retained {
+        with_those_above(tables, record.parent)?
+    } else {
+        Vec::new()
     };
     allowed!(check_quotas(tables, place.directory, growth, &counted)?);
     allowed!(check_move(tables, &entry, place.directory)?);

@@ -88,7 +88,8 @@ pub(crate) fn change_version<T: Tables>(
         &change.bucket,
         &change.key
     )?);
-    let (target, id) = (&key.target, change.id.as_str());
+    let target = &key.target;
+    let id = change.id.as_str();
     let version = match id {
         "" => key.versions().next(tables)?,
         id => key.versions().find(tables, id)?,
@@ -115,9 +116,10 @@ pub(crate) fn change_version<T: Tables>(
         // If this same command has stored the version, nobody has seen its default retention yet. So the request may
         // replace that retention freely.
         let now = now(tables, context.now_ms)?;
-        let old = match version.stored > context.began {
-            true => ObjectLock::default(),
-            false => entry.origin.lock.at(now),
+        let old = if version.stored > context.began {
+            ObjectLock::default()
+        } else {
+            entry.origin.lock.at(now)
         };
         if allowed!(change_lock(&mut entry.origin.lock, old, change, now, target)) {
             let demand = context.access.to(Right::Administer);

@@ -253,7 +253,8 @@ pub(crate) fn move_inside<T: Tables>(
         return Ok(Ok(Outcome::Changed));
     }
     make_implicit(tables, context, entry.inode)?;
-    let (mut directory, mut name) = (entry.inode, FOLDER);
+    let mut directory = entry.inode;
+    let mut name = FOLDER;
     if let Some(inner) = tables.entry(directory, name)?.filter(Entry::is_directory) {
         (directory, name) = (inner.inode, ITSELF);
     }

@@ -271,10 +271,8 @@ impl Extent {
 
     /// Returns the part of this extent that lies within `range` of the patched block, if any.
     pub fn within(&self, range: Range<u64>) -> Option<Extent> {
-        let (offset, end) = (
-            self.offset.max(range.start),
-            (self.offset + self.length).min(range.end),
-        );
+        let offset = self.offset.max(range.start);
+        let end = (self.offset + self.length).min(range.end);
         (offset < end).then(|| Extent {
             offset,
             length: end - offset,

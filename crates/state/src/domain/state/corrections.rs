@@ -115,7 +115,8 @@ impl Counters {
     pub(crate) fn read_clock(&mut self, now_ms: i64) {
         let end = match self.correction_at(now_ms) {
             Some(open) => {
-                let (end_ms, stamp) = (uncorrected_ms(open.last), open.end_of(now_ms));
+                let end_ms = uncorrected_ms(open.last);
+                let stamp = open.end_of(now_ms);
                 let has_gone_back = now_ms < open.time_of(open.last).saturating_sub(CLOCK_TOLERANCE_MS);
                 let has_jumped =
                     uncorrected_ms(stamp) - end_ms > MAX_GAIN_MS.max(end_ms.saturating_sub(now_ms));
@@ -146,9 +147,10 @@ impl Counters {
         };
         let start = open.end_of(now_ms) - (CORRECTED_STAMPS_PER_MS - 1);
         let first = start.max(self.last_stamp.0.saturating_add(1));
-        match open.time_of(first) == open.time_of(first.saturating_add(count)) {
-            true => Stamp(first),
-            false => Stamp(open.end_of(open.time_of(first)).saturating_add(1)),
+        if open.time_of(first) == open.time_of(first.saturating_add(count)) {
+            Stamp(first)
+        } else {
+            Stamp(open.end_of(open.time_of(first)).saturating_add(1))
         }
     }
 
@@ -180,7 +182,8 @@ mod tests {
 
     #[test]
     fn changes_after_wrong_clocks_are_found_by_their_real_times() {
-        let (mut counters, mut made) = (Counters::default(), Vec::new());
+        let mut counters = Counters::default();
+        let mut made = Vec::new();
         for (round, wrong_by) in [365 * DAY, -365 * DAY, 400 * DAY, 30_000].into_iter().enumerate() {
             let now_ms = START + round as i64 * DAY;
             change(&mut counters, now_ms + wrong_by);
@@ -230,10 +233,8 @@ mod tests {
         let minute_in = |since, until| counters.corrections.minute_in(since, until);
         assert_eq!([minute_in(a, b), minute_in(b, c)], [false, true]);
         (0..100).for_each(|_| _ = change(&mut counters, START + 60_001));
-        let (first, open) = (
-            counters.next_stamp(START + 60_001, 1000),
-            counters.corrections.all()[0],
-        );
+        let first = counters.next_stamp(START + 60_001, 1000);
+        let open = counters.corrections.all()[0];
         assert_eq!(open.time_of(first.0), open.time_of(first.0 + 999));
     }
 }

@@ -131,7 +131,8 @@ impl Entry {
 
     /// Returns the time of the last change to the content. For a directory, use [`Directory::mtime`].
     pub fn mtime(&self) -> Time {
-        let (ms, ns) = (self.mtime_ms, self.attributes.mtime_ns);
+        let ms = self.mtime_ms;
+        let ns = self.attributes.mtime_ns;
         Time { ms, ns }
     }
 
@@ -360,7 +361,8 @@ impl Directory {
 
     /// Returns the time of the last change to the directory's list of children.
     pub fn mtime(&self) -> Time {
-        let (ms, ns) = (self.mtime_ms, self.mtime_ns);
+        let ms = self.mtime_ms;
+        let ns = self.mtime_ns;
         Time { ms, ns }
     }
 }

@@ -41,9 +41,10 @@ impl Stamp {
     /// milliseconds, so such a read sees either all of these changes or none.
     pub fn ms_for_group(self, now_ms: i64, count: u64) -> i64 {
         let first = self.next(now_ms);
-        match first.plus(count).ms() == first.ms() {
-            true => first.ms(),
-            false => first.ms() + 1,
+        if first.plus(count).ms() == first.ms() {
+            first.ms()
+        } else {
+            first.ms() + 1
         }
     }
 

@@ -63,7 +63,8 @@ pub(crate) fn bucket_of<T: ReadTables>(
     if counters.format < WITH_VERSIONS || !counters.keeps_versions {
         return Ok(None);
     }
-    let (mut names, mut nearest) = (vec![name.to_owned()], None);
+    let mut names = vec![name.to_owned()];
+    let mut nearest = None;
     while names.last().is_some_and(|name| name != UPLOADS)
         && let Some(record) = tables.directory(directory)?
     {

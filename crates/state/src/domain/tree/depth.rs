@@ -112,7 +112,8 @@ fn place_directory<T: Tables>(tables: &mut T, inode: InodeId, record: &Directory
     if tables.counters()?.format < WITH_LIMITS {
         return Ok(());
     }
-    let (mut directory, mut levels) = (record.parent, height(record) + 1);
+    let mut directory = record.parent;
+    let mut levels = height(record) + 1;
     while let Some(mut above) = tables.directory(directory)? {
         if above.height < levels {
             above.height = levels;

@@ -101,7 +101,8 @@ pub(crate) fn note_lock<T: Tables>(
     while end != LockTime::default()
         && let Some(record) = tables.directory(directory)?
     {
-        let (locked_until, parent) = (record.locked_until.or_later(end), record.parent);
+        let locked_until = record.locked_until.or_later(end);
+        let parent = record.parent;
         if locked_until != record.locked_until {
             tables.put_directory(
                 directory,
@@ -130,9 +131,10 @@ pub(crate) fn check_none_below<T: ReadTables>(
 ) -> Result<Result<(), Refusal>, T::Error> {
     let may_have = entry.is_directory() && tables.counters()?.lock_clock.is_some();
     Ok(
-        match may_have && has_locked(tables, now(tables, date_ms)?, entry.inode)? {
-            true => Err(refusals::locked_below(target).into()),
-            false => Ok(()),
+        if may_have && has_locked(tables, now(tables, date_ms)?, entry.inode)? {
+            Err(refusals::locked_below(target).into())
+        } else {
+            Ok(())
         },
     )
 }
@@ -185,7 +187,8 @@ pub(crate) fn check_may_delete<T: ReadTables>(
     if !may_be_kept || bucket_of(tables, directory, name)?.is_none_or(|bucket| bucket.object_lock.is_none()) {
         return check_none_below(tables, date_ms, entry, target);
     }
-    let (now, mut waiting) = (now(tables, date_ms)?, vec![(entry.inode, String::new())]);
+    let now = now(tables, date_ms)?;
+    let mut waiting = vec![(entry.inode, String::new())];
     while let Some((directory, from)) = waiting.pop() {
         let Some(record) = tables
             .directory(directory)?

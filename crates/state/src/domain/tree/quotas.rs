@@ -54,9 +54,10 @@ impl Claim {
     /// Returns `Reserved` if any of the block runs that a change finalizes has a quota reservation, and `New`
     /// otherwise.
     pub(crate) fn of<'r>(mut ended: impl Iterator<Item = &'r UsedRun>) -> Claim {
-        match ended.any(|used| matches!(&used.write, WriteState::Open(open) if open.reservation.is_some())) {
-            true => Claim::Reserved,
-            false => Claim::New,
+        if ended.any(|used| matches!(&used.write, WriteState::Open(open) if open.reservation.is_some())) {
+            Claim::Reserved
+        } else {
+            Claim::New
         }
     }
 }
@@ -145,9 +146,10 @@ pub(crate) fn check_all_bytes<T: ReadTables>(tables: &T, more: u64) -> Result<Re
         .map_or(0, |root| used(&root).bytes);
     let left = END.saturating_sub(all);
     let is_short = all.saturating_add(more) > END / 2 && tables.counters()?.format >= WITH_LIMITS;
-    Ok(match more <= if is_short { left >> 24 } else { left } {
-        true => Ok(()),
-        false => Err(refusals::too_many_bytes().into()),
+    Ok(if more <= if is_short { left >> 24 } else { left } {
+        Ok(())
+    } else {
+        Err(refusals::too_many_bytes().into())
     })
 }
 
@@ -167,7 +169,8 @@ impl Excess {
             let open = (needed <= limit).then_some(open);
             Some(Excess { limit, unit, open })
         };
-        let (quota, has) = (record.quota, used(record));
+        let quota = record.quota;
+        let has = used(record);
         over(quota.bytes, "bytes", has.bytes, open.bytes, more.bytes)
             .or_else(|| over(quota.files, "files", has.files, open.files, more.files))
     }
@@ -186,11 +189,14 @@ impl Excess {
     fn of_open_beyond(record: &Directory, size: u64, factor: u64) -> Option<Excess> {
         let over = |limit: Option<u64>, unit, has: u64, open: u64, more: u64| {
             let most = limit?.max(has).saturating_mul(factor);
-            let (limit, is_over) = (limit?, open.saturating_add(more) > most);
+            let limit = limit?;
+            let is_over = open.saturating_add(more) > most;
             let open = Some(open);
             is_over.then_some(Excess { limit, unit, open })
         };
-        let (quota, has, open) = (record.quota, used(record), record.reserved.all);
+        let quota = record.quota;
+        let has = used(record);
+        let open = record.reserved.all;
         // The minimum applies to bytes, too, because even an empty file needs an allocation of one byte.
         over(
             quota.bytes,
@@ -236,12 +242,11 @@ fn room_of(record: &Directory) -> Option<u64> {
 impl Quotas {
     /// Loads the quotas that apply to a write in `directory`.
     pub(crate) fn at<T: ReadTables>(tables: &T, directory: InodeId) -> Result<Quotas, T::Error> {
-        Ok(Quotas(
-            match tables.counters()?.format >= WITH_QUOTA_RESERVATIONS {
-                true => quotas_above(tables, directory)?,
-                false => Vec::new(),
-            },
-        ))
+        Ok(Quotas(if tables.counters()?.format >= WITH_QUOTA_RESERVATIONS {
+            quotas_above(tables, directory)?
+        } else {
+            Vec::new()
+        }))
     }
 
     /// Loads the quotas of `directories`, and skips directories whose records are gone.
@@ -344,7 +349,8 @@ impl Quotas {
     ) -> Result<Result<(), Refusal>, T::Error> {
         self.first(tables, |record| {
             let limit = record.quota.bytes?;
-            let (unit, open) = ("bytes", None);
+            let unit = "bytes";
+            let open = None;
             let too_large = (size > limit.max(used(record).bytes)).then_some(Excess { limit, unit, open });
             too_large.or_else(|| Excess::of_open(record, size))
         })
@@ -411,7 +417,8 @@ fn book<T: Tables>(
     let Some(Reservation { directories, growth }) = &write.reservation else {
         return Ok(());
     };
-    let (bytes, files) = (write.size, 1);
+    let bytes = write.size;
+    let files = 1;
     for &inode in directories {
         if let Some(mut record) = tables.directory(inode)? {
             record.reserved = Reserved {

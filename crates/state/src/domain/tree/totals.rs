@@ -113,9 +113,10 @@ impl Growth {
 
 /// Returns how much `entry`, including everything below it, contributes to the totals of its parent.
 pub(crate) fn weight<T: ReadTables>(tables: &T, entry: &Entry) -> Result<Growth, T::Error> {
-    let record = match entry.is_directory() {
-        true => tables.directory(entry.inode)?,
-        false => None,
+    let record = if entry.is_directory() {
+        tables.directory(entry.inode)?
+    } else {
+        None
     };
     Ok(record.map_or(Growth::new(entry.size as i64, 1), |record| {
         Growth::of_directory(&record)

@@ -182,13 +182,12 @@ fn check_horizon<T: ReadTables>(
     let horizon = tables
         .directory(directory)?
         .map_or(latest, |record| record.horizon);
-    Ok(match at >= horizon {
-        true => Ok(()),
-        false => {
-            let corrections = tables.counters()?.corrections;
-            let [horizon, at] = [horizon, at].map(|stamp| corrections.shown(stamp));
-            Err(Missing::Denied(refusals::past_expired(horizon, at).into()))
-        }
+    Ok(if at >= horizon {
+        Ok(())
+    } else {
+        let corrections = tables.counters()?.corrections;
+        let [horizon, at] = [horizon, at].map(|stamp| corrections.shown(stamp));
+        Err(Missing::Denied(refusals::past_expired(horizon, at).into()))
     })
 }
 
@@ -496,9 +495,10 @@ pub fn path_of<T: ReadTables>(tables: &T, directory: InodeId) -> Result<String, 
 
 /// Returns [`Entry::continued`], or the default `Origin` in older formats that do not store origins.
 pub(crate) fn continued<T: ReadTables>(tables: &T, entry: &Entry) -> Result<Origin, T::Error> {
-    Ok(match tables.counters()?.format >= WITH_VERSIONS {
-        true => entry.continued(),
-        false => Origin::default(),
+    Ok(if tables.counters()?.format >= WITH_VERSIONS {
+        entry.continued()
+    } else {
+        Origin::default()
     })
 }
 

@@ -183,7 +183,8 @@ impl BlockSet {
     /// other.
     pub fn differing<'s>(&'s self, other: &'s BlockSet) -> impl Iterator<Item = Region> {
         let is_same = Arc::ptr_eq(&self.regions, &other.regions);
-        let (mut own, mut others) = (self.regions.iter().peekable(), other.regions.iter().peekable());
+        let mut own = self.regions.iter().peekable();
+        let mut others = other.regions.iter().peekable();
         let next = move || {
             loop {
                 let heads = [own.peek(), others.peek()].into_iter().flatten();
@@ -216,7 +217,8 @@ impl BlockSet {
             touched.extend(self.regions(Region::of(*cleared.start())..=Region::of(*cleared.end())));
         }
         for region in touched {
-            let (old, removed) = (self.regions.get(&region).cloned(), part(removed, region));
+            let old = self.regions.get(&region).cloned();
+            let removed = part(removed, region);
             let old = old.as_deref().unwrap_or_default();
             let stays = |block: &u64| {
                 cleared.as_ref().is_none_or(|cleared| !cleared.contains(block))
@@ -230,21 +232,21 @@ impl BlockSet {
             if new == old {
                 continue;
             }
-            let (mut before, mut after) = (numbers(region, old).peekable(), numbers(region, &new).peekable());
+            let mut before = numbers(region, old).peekable();
+            let mut after = numbers(region, &new).peekable();
             while let Some(&block) = [before.peek(), after.peek()].into_iter().flatten().min() {
-                let (was, is) = (
-                    before.next_if_eq(&block).is_some(),
-                    after.next_if_eq(&block).is_some(),
-                );
+                let was = before.next_if_eq(&block).is_some();
+                let is = after.next_if_eq(&block).is_some();
                 if was != is {
                     changed(block, is);
                 }
             }
             self.len = self.len - old.len() + new.len();
             let regions = Arc::make_mut(&mut self.regions);
-            match new.is_empty() {
-                true => regions.remove(&region),
-                false => regions.insert(region, new.as_slice().into()),
+            if new.is_empty() {
+                regions.remove(&region)
+            } else {
+                regions.insert(region, new.as_slice().into())
             };
         }
         self.span = self.find_span();
@@ -259,7 +261,8 @@ impl std::fmt::Debug for BlockSet {
 
 impl FromIterator<u64> for BlockSet {
     fn from_iter<I: IntoIterator<Item = u64>>(blocks: I) -> Self {
-        let (mut set, mut blocks) = (BlockSet::default(), Vec::from_iter(blocks));
+        let mut set = BlockSet::default();
+        let mut blocks = Vec::from_iter(blocks);
         blocks.sort_unstable();
         set.edit(None, &[], &blocks, |_, _| ());
         set
@@ -343,10 +346,13 @@ mod tests {
             edits in prop::collection::vec((prop::option::of((block(), block())), blocks(), blocks()), 1..6),
             (from, to, skip) in (block(), block(), block()),
         ) {
-            let (mut set, mut model) = (BlockSet::default(), BTreeSet::new());
+            let mut set = BlockSet::default();
+            let mut model = BTreeSet::new();
             for (cleared, removed, added) in edits {
                 let cleared = cleared.map(|(one, other)| one.min(other)..=one.max(other));
-                let (earlier, before, mut changes) = (set.clone(), model.clone(), Vec::new());
+                let earlier = set.clone();
+                let before = model.clone();
+                let mut changes = Vec::new();
                 let lists = [&removed, &added].map(|list| Vec::from_iter(list.iter().copied()));
                 set.edit(cleared.clone(), &lists[0], &lists[1], |block, is| changes.push((block, is)));
                 model.retain(|block| !removed.contains(block) && cleared.as_ref().is_none_or(|it| !it.contains(block)));

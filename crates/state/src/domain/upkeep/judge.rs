@@ -176,9 +176,10 @@ impl<'j> Judgement<'j> {
                 ReplicaState::Lost
             }
             (Some(reported_ms), Some(written_ms)) => {
-                match (-WRONG_CLOCK_MS..=REPORT_DELAY_MS).contains(&reported_ms.saturating_sub(written_ms)) {
-                    true => ReplicaState::Unreported,
-                    false => ReplicaState::Lost,
+                if (-WRONG_CLOCK_MS..=REPORT_DELAY_MS).contains(&reported_ms.saturating_sub(written_ms)) {
+                    ReplicaState::Unreported
+                } else {
+                    ReplicaState::Lost
                 }
             }
         }
@@ -301,7 +302,8 @@ impl<'j> Judgement<'j> {
     /// `replicas`. It prefers readable replicas, then distinct zones and hosts, then reported replicas. Returns `None`
     /// if the record already starts with the best DataServers.
     pub fn order_to_keep(self, replicas: usize) -> Option<Vec<ServerId>> {
-        let (mut rest, mut order) = (Vec::from_iter(self.recorded()), Vec::new());
+        let mut rest = Vec::from_iter(self.recorded());
+        let mut order = Vec::new();
         while let Some(best) = (0..rest.len()).min_by_key(|&at| {
             let (server, state) = rest[at];
             let places = self.replica_map.places(order.iter().copied().chain([server]));
@@ -379,11 +381,13 @@ pub fn judge_file<T: ReadTables>(
     file: &Entry,
     mut visit: impl FnMut(Judgement<'_>, u64, u64) -> Result<(), T::Error>,
 ) -> Result<u32, T::Error> {
-    let (mut replication, mut before) = (0, 0);
+    let mut replication = 0;
+    let mut before = 0;
     let mut checksums = ChecksumReader::default();
     for used in runs_of(tables, file) {
         let used = used?;
-        let (first, count) = (used.run.first, used.run.count);
+        let first = used.run.first;
+        let count = used.run.count;
         replication = replication.max(used.run.replication);
         for stored in stored_runs(tables, used) {
             let (block, stored) = stored?;

@@ -44,7 +44,8 @@ impl OpenWrites {
     /// Records that the block run with the first block `first` is open, and that `replicas` replicas of its blocks are
     /// reported. For a long run, the caller calls this once for each part.
     pub fn observe(&mut self, first: BlockId, replicas: u64, now: Instant) {
-        let (pass, room) = (self.pass, self.writes.len() < MAX_TRACKED);
+        let pass = self.pass;
+        let room = self.writes.len() < MAX_TRACKED;
         match self.writes.get_mut(&first) {
             Some(write) if write.pass == pass => write.reported += replicas,
             Some(write) => (write.pass, write.reported) = (pass, replicas),
@@ -99,7 +100,8 @@ mod tests {
 
     #[test]
     fn a_lease_begins_at_the_last_progress() {
-        let (mut writes, start) = (OpenWrites::default(), Instant::now());
+        let mut writes = OpenWrites::default();
+        let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         assert_eq!(pass(&mut writes, at(0), &[(1, 0), (9, 4)]), NONE);
         assert_eq!(
@@ -124,7 +126,8 @@ mod tests {
 
     #[test]
     fn a_write_that_was_not_open_in_between_gets_a_new_lease() {
-        let (mut writes, start) = (OpenWrites::default(), Instant::now());
+        let mut writes = OpenWrites::default();
+        let start = Instant::now();
         assert_eq!(pass(&mut writes, start, &[(1, 0)]), NONE);
         assert_eq!(pass(&mut writes, start + LEASE, &[]), NONE);
         assert_eq!(pass(&mut writes, start + LEASE, &[(1, 0)]), NONE);
@@ -133,7 +136,8 @@ mod tests {
 
     #[test]
     fn the_replicas_in_all_parts_of_a_run_are_added() {
-        let (mut writes, start) = (OpenWrites::default(), Instant::now());
+        let mut writes = OpenWrites::default();
+        let start = Instant::now();
         assert_eq!(pass(&mut writes, start, &[(1, 2), (1, 2)]), NONE);
         let half = start + LEASE / 2;
         assert_eq!(pass(&mut writes, half, &[(1, 2), (1, 3)]), NONE, "5 instead of 4");
@@ -143,7 +147,8 @@ mod tests {
 
     #[test]
     fn an_earlier_clock_reading_ends_no_lease() {
-        let (mut writes, start) = (OpenWrites::default(), Instant::now());
+        let mut writes = OpenWrites::default();
+        let start = Instant::now();
         assert_eq!(pass(&mut writes, start + LEASE * 2, &[(1, 0)]), NONE);
         assert_eq!(pass(&mut writes, start, &[(1, 0)]), NONE);
     }

@@ -99,7 +99,8 @@ pub fn read_runs<T: ReadTables>(
     within: Range<u64>,
     bounds: SliceBounds,
 ) -> Result<RunSlice, T::Error> {
-    let (from, mut runs) = (BlockId(within.start), Vec::new());
+    let from = BlockId(within.start);
+    let mut runs = Vec::new();
     runs.extend(tables.run_of(from)?.filter(|used| used.run.first < from));
     let found = tables.runs_within(within.clone(), bounds.records)?;
     let mut more = found.len() >= bounds.records;
@@ -148,7 +149,8 @@ pub fn read_named<T: ReadTables>(
     (within, has_runs): (Range<u64>, bool),
     bounds: SliceBounds,
 ) -> Result<NamedSlice, T::Error> {
-    let (from, next_block) = (BlockId(within.start), tables.counters()?.next_block);
+    let from = BlockId(within.start);
+    let next_block = tables.counters()?.next_block;
     let runs = tables.runs_within(within.clone(), if has_runs { bounds.records } else { 0 })?;
     let garbage = tables.garbage_within(within.clone(), bounds.records)?;
     // If a query has returned the maximum number of records, more records may follow its last one.

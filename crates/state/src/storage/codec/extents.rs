@@ -24,7 +24,8 @@ struct ExtentsRecord {
 }
 
 pub fn encode_extents(extents: &[Extent]) -> Vec<u8> {
-    let (mut record, mut end) = (ExtentsRecord::default(), 0);
+    let mut record = ExtentsRecord::default();
+    let mut end = 0;
     for extent in extents {
         record.gaps.push(extent.offset - end);
         record.lengths.push(extent.length);
@@ -39,7 +40,8 @@ pub fn decode_extents(bytes: &[u8]) -> Result<Vec<Extent>, StorageError> {
     let record: ExtentsRecord = decode("extents", bytes)?;
     let mut end = 0_u64;
     let extent = |index: usize| {
-        let (offset, length) = (end.checked_add(record.gaps[index])?, *record.lengths.get(index)?);
+        let offset = end.checked_add(record.gaps[index])?;
+        let length = *record.lengths.get(index)?;
         end = offset.checked_add(length)?;
         Some(Extent {
             offset,
@@ -55,7 +57,8 @@ pub fn decode_extents(bytes: &[u8]) -> Result<Vec<Extent>, StorageError> {
 /// Decodes a block run that lists no DataServers. That is valid only for patched blocks, which consist of byte ranges
 /// of other blocks. For any other blocks the record is corrupt.
 pub(super) fn patched_run(run: &pb::BlockRun) -> Result<BlockRun, StorageError> {
-    let (first, count) = (BlockId(run.first), run.count);
+    let first = BlockId(run.first);
+    let count = run.count;
     if !first.is_patched() || count > ID_LIMIT.saturating_sub(first.0) {
         let why = format!("block run: {count} blocks from {first} have no DataServers");
         return Err(StorageError::Corrupt(why));

@@ -69,7 +69,8 @@ pub(super) struct ClockRecord {
 
 impl From<LockClock> for ClockRecord {
     fn from(LockClock { ms, read }: LockClock) -> Self {
-        let (term, led_ms) = (read.term, read.ms);
+        let term = read.term;
+        let led_ms = read.ms;
         ClockRecord { ms, term, led_ms }
     }
 }

@@ -87,7 +87,8 @@ impl Layout {
         keys: RangeInclusive<Key>,
         limit: usize,
     ) -> Result<Vec<(Key, Vec<u8>)>, StorageError> {
-        let (start, end) = (key_bytes(*keys.start()), key_bytes(*keys.end()));
+        let start = key_bytes(*keys.start());
+        let end = key_bytes(*keys.end());
         let Some(table) = self.mounts.filter(|_| start != end) else {
             return Ok(Vec::from_iter(
                 self.mount_record(txn, start)?

@@ -81,7 +81,8 @@ macro_rules! read_tables {
                 limit: usize,
             ) -> Result<Vec<(String, Entry)>, StorageError> {
                 self.note_read(parent, None)?;
-                let (start, end) = (entry_key(parent, from), (parent.0 + 1).to_be_bytes());
+                let start = entry_key(parent, from);
+                let end = (parent.0 + 1).to_be_bytes();
                 let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
                 let mut children = Vec::new();
                 for item in self.layout.entries.range(self.txn(), &range)?.take(limit) {
@@ -205,7 +206,8 @@ macro_rules! read_tables {
             }
 
             fn next_extents(&self, blocks: Range<u64>) -> Result<Option<(BlockId, Vec<Extent>)>, StorageError> {
-                let (start, end) = (blocks.start.to_be_bytes(), blocks.end.to_be_bytes());
+                let start = blocks.start.to_be_bytes();
+                let end = blocks.end.to_be_bytes();
                 let found = self.layout.extents()?.get_greater_than_or_equal_to(self.txn(), &start)?;
                 let found = found.filter(|(key, _)| *key < &end[..]);
                 self.count_record(found.map(|(_, value)| value))?;
@@ -256,7 +258,8 @@ macro_rules! read_tables {
             }
 
             fn all_runs_within(&self, firsts: Range<u64>, limit: usize) -> Result<Vec<UsedRun>, StorageError> {
-                let (start, end) = (firsts.start.to_be_bytes(), firsts.end.to_be_bytes());
+                let start = firsts.start.to_be_bytes();
+                let end = firsts.end.to_be_bytes();
                 let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
                 let mut found = Vec::new();
                 for table in [self.layout.runs, self.layout.writes] {
@@ -275,7 +278,8 @@ macro_rules! read_tables {
                 first: BlockId,
                 count: u64,
             ) -> Result<Vec<(BlockId, Vec<ServerId>)>, StorageError> {
-                let (start, end) = (first.0.to_be_bytes(), first.0.saturating_add(count).to_be_bytes());
+                let start = first.0.to_be_bytes();
+                let end = first.0.saturating_add(count).to_be_bytes();
                 let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
                 let mut moved = Vec::new();
                 for item in self.layout.moved.range(self.txn(), &range)? {
@@ -299,7 +303,8 @@ macro_rules! read_tables {
             }
 
             fn garbage_within(&self, firsts: Range<u64>, limit: usize) -> Result<Vec<Garbage>, StorageError> {
-                let (start, end) = (firsts.start.to_be_bytes(), firsts.end.to_be_bytes());
+                let start = firsts.start.to_be_bytes();
+                let end = firsts.end.to_be_bytes();
                 let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
                 let found = self.layout.garbage.range(self.txn(), &range)?.take(limit);
                 found.map(|item| codec::decode_garbage(item?.1)).collect()

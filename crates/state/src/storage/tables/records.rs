@@ -120,7 +120,8 @@ impl StateView<'_> {
     /// # Errors
     /// Fails if LMDB returns an error.
     pub fn delivered_contents(&self) -> Result<DeliveredContents, StorageError> {
-        let (mut found, mut scratch) = (DeliveredContents::default(), Vec::new());
+        let mut found = DeliveredContents::default();
+        let mut scratch = Vec::new();
         if self.layout.contents.is_none() {
             return Ok(found);
         }

@@ -97,7 +97,8 @@ impl<'e> StateView<'e> {
         directory: InodeId,
     ) -> Result<impl Iterator<Item = Result<(&str, Listed), StorageError>>, StorageError> {
         self.note_read(directory, None)?;
-        let (start, end) = (directory.0.to_be_bytes(), (directory.0 + 1).to_be_bytes());
+        let start = directory.0.to_be_bytes();
+        let end = (directory.0 + 1).to_be_bytes();
         let range = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
         Ok(self.layout.entries.range(&self.txn, &range)?.map(|item| {
             let (key, value) = item?;
@@ -154,7 +155,8 @@ impl<'e> StateView<'e> {
             };
             let (key, value) = item?;
             self.count_record(Some(value))?;
-            let (name, entry) = (entry_name(key)?, codec::decode_entry(value)?);
+            let name = entry_name(key)?;
+            let entry = codec::decode_entry(value)?;
             // `below` is `Some` if this entry lies on the path to `after`. Every other entry that the walk sees sorts
             // after that path.
             let below = after.split_first().filter(|(first, _)| **first == name);
@@ -258,13 +260,16 @@ impl<'e> StateView<'e> {
         parts: u64,
         mut progress: impl FnMut(u64),
     ) -> Result<ScanResult, StorageError> {
-        let (mut sum, mut records, mut scratch) = (0_u128, 0, Vec::new());
+        let mut sum = 0_u128;
+        let mut records = 0;
+        let mut scratch = Vec::new();
         for table in self.layout.covered() {
             let first = table.first(&self.txn)?.map_or(0, |(key, _)| key_prefix(key));
             let last = table.last(&self.txn)?.map_or(0, |(key, _)| key_prefix(key));
             let step = last.saturating_sub(first) / parts + 1;
             let bound = |n: u64| first.saturating_add(step.saturating_mul(n)).to_be_bytes();
-            let (from, to) = (bound(n), bound(n + 1));
+            let from = bound(n);
+            let to = bound(n + 1);
             let start = if n == 0 {
                 Bound::Unbounded
             } else {

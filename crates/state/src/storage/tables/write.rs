@@ -185,10 +185,12 @@ impl<'e> StateTxn<'e> {
     /// Adds a file to the table of files that need defragmenting, or removes it. That table is nearly always empty.
     fn set_rewrite(&mut self, key: &[u8], is_wanted: bool) -> Result<(), StorageError> {
         let table = self.layout.rewrites;
-        match is_wanted {
-            true => self.txn.put(table, key, &[]),
-            false if table.is_empty(self.txn())? => Ok(()),
-            false => self.txn.delete(table, key),
+        if is_wanted {
+            self.txn.put(table, key, &[])
+        } else if table.is_empty(self.txn())? {
+            Ok(())
+        } else {
+            self.txn.delete(table, key)
         }
     }
 
@@ -264,7 +266,8 @@ impl Tables for StateTxn<'_> {
         if entry.since > self.counters.last_stamp && parent != HIDDEN {
             self.changed.push((parent, name.to_owned()));
         }
-        let (key, value) = (entry_key(parent, name), codec::encode_entry(entry));
+        let key = entry_key(parent, name);
+        let value = codec::encode_entry(entry);
         self.set_rewrite(
             &key,
             entry.awaits_rewrite(self.counters.format) && parent != HIDDEN,
@@ -393,7 +396,8 @@ impl Tables for StateTxn<'_> {
     }
 
     fn put_extents(&mut self, block: BlockId, extents: &[Extent]) -> Result<(), StorageError> {
-        let (table, key) = (self.layout.extents()?, block.0.to_be_bytes());
+        let table = self.layout.extents()?;
+        let key = block.0.to_be_bytes();
         match extents {
             [] => self.txn.delete(table, &key),
             _ => self.txn.put(table, &key, &codec::encode_extents(extents)),
@@ -427,7 +431,8 @@ impl Tables for StateTxn<'_> {
     }
 
     fn remove_moved(&mut self, first: BlockId, count: u64) -> Result<(), StorageError> {
-        let (start, end) = (first.0.to_be_bytes(), first.0.saturating_add(count).to_be_bytes());
+        let start = first.0.to_be_bytes();
+        let end = first.0.saturating_add(count).to_be_bytes();
         self.note_blocks(first, count);
         self.txn.delete_range(self.layout.moved, &start, &end)
     }

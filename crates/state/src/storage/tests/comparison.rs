@@ -47,7 +47,8 @@ impl Comparison<'_> {
             self.at
         );
         for (name, child) in &folder.children {
-            let (path, entry) = (path.child(name), &children[name]);
+            let path = path.child(name);
+            let entry = &children[name];
             let found = entry_at(self.view, directory, name, self.at).unwrap();
             assert_eq!(found.as_ref(), Some(entry), "{path}");
             self.assert_found(entry, path.as_str());
@@ -65,7 +66,8 @@ impl Comparison<'_> {
 
     /// The children of a directory, page by page.
     fn children(&self, directory: InodeId) -> BTreeMap<String, Entry> {
-        let (mut all, mut from) = (BTreeMap::new(), String::new());
+        let mut all = BTreeMap::new();
+        let mut from = String::new();
         loop {
             let page = children_at(self.view, directory, &from, self.at, self.limit);
             let Page { children, next } = page.unwrap();

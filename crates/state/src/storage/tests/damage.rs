@@ -71,9 +71,10 @@ fn a_damaged_state_is_rebuilt_at_the_next_start() {
         for clean in [false, true] {
             let (dir, storage) = temporary(filled);
             let data = data_of(&storage);
-            match clean {
-                true => storage.close().unwrap(),
-                false => drop(storage),
+            if clean {
+                storage.close().unwrap();
+            } else {
+                drop(storage);
             }
             edit(&data, damage);
             assert_rebuilt(dir.path(), what);
@@ -340,7 +341,9 @@ fn a_node_recovers_from_any_flipped_byte() {
             .output()
             .unwrap()
     };
-    let (mut crashed, mut refused, pages) = (0, 0, whole.len() / 4096);
+    let mut crashed = 0;
+    let mut refused = 0;
+    let pages = whole.len() / 4096;
     assert!(pages > 10, "{pages} pages");
     // In each page: the header, the list of records, and the records.
     let places =

@@ -107,7 +107,8 @@ fn a_new_state_contains_only_the_root() {
 #[test]
 fn the_state_survives_a_close_and_a_kill() {
     let (dir, storage) = temporary(filled);
-    let (all, progress) = (dump(&storage), storage.progress().unwrap());
+    let all = dump(&storage);
+    let progress = storage.progress().unwrap();
     drop(storage);
 
     let killed = open(dir.path());
@@ -253,7 +254,8 @@ fn a_state_in_another_format_is_refused_and_not_changed() {
 
 #[test]
 fn the_state_has_the_format_that_all_members_can_read() {
-    let (dir, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let target = tempfile::tempdir().unwrap();
     let mut storage = filled(dir.path());
     let title = |dir: &Path| {
         let text = fs::read_to_string(dir.join("lmdb/STATE")).unwrap();
@@ -367,7 +369,8 @@ fn a_database_without_a_state_file_is_not_used() {
 
 #[test]
 fn installing_a_snapshot_replaces_the_state() {
-    let (source, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let source = tempfile::tempdir().unwrap();
+    let target = tempfile::tempdir().unwrap();
     let source = filled(source.path());
     let snapshot = source.build_snapshot().run().unwrap();
     assert_eq!(snapshot.meta.last_log_id, Some(log_id(2)));
@@ -418,7 +421,8 @@ fn a_node_can_install_its_own_snapshot() {
 
 #[test]
 fn a_replaced_state_is_removed_after_its_last_reader() {
-    let (source, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let source = tempfile::tempdir().unwrap();
+    let target = tempfile::tempdir().unwrap();
     let snapshot = filled(source.path()).build_snapshot().run().unwrap();
     let mut storage = open(target.path());
     apply_op(&mut storage, mkdir("/old")).unwrap();
@@ -447,7 +451,8 @@ fn a_replaced_state_is_removed_after_its_last_reader() {
 
 #[test]
 fn a_snapshot_that_does_not_match_its_metadata_is_refused_and_changes_nothing() {
-    let (source, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let source = tempfile::tempdir().unwrap();
+    let target = tempfile::tempdir().unwrap();
     let snapshot = filled(source.path()).build_snapshot().run().unwrap();
     let mut storage = open(target.path());
     apply_op(&mut storage, mkdir("/own")).unwrap();
@@ -538,10 +543,8 @@ fn a_snapshot_after_a_restart_replaces_one_of_the_same_index() {
 fn incomplete_snapshot_files_are_removed_at_start() {
     let (dir, mut storage) = temporary(filled);
     let older = storage.build_snapshot().run().unwrap();
-    let (older_data, older_meta) = (
-        fs::read(&older.path).unwrap(),
-        fs::read(older.path.with_extension("meta")).unwrap(),
-    );
+    let older_data = fs::read(&older.path).unwrap();
+    let older_meta = fs::read(older.path.with_extension("meta")).unwrap();
     apply_op(&mut storage, mkdir("/n")).unwrap();
     let newest = storage.build_snapshot().run().unwrap();
     drop(storage);

@@ -109,7 +109,8 @@ fn entries() -> Vec<(Entry, Vec<u8>)> {
     let link = EntryKind::Symlink {
         target: "/b".to_owned(),
     };
-    let (inode, since) = (b"\x08\x07", SINCE.1); // 1 inode, 2 since
+    let inode = b"\x08\x07"; // 1 inode
+    let since = SINCE.1; // 2 since
     vec![
         // 3 size, 5 md5, 7 first_block
         (

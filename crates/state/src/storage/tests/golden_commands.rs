@@ -53,8 +53,10 @@ const AT: (Stamp, &[u8]) = (Stamp(0x0102_0304_0506_0708), b"\x08\x07\x06\x05\x04
 
 /// The changes of names and attributes, and their encodings.
 fn changes() -> Vec<(ClientOp, Vec<u8>)> {
-    let (a, b) = (|| target("/a"), || target("/b"));
-    let (first, second) = (&target_bytes(0x0a, "/a"), &target_bytes(0x12, "/b"));
+    let a = || target("/a");
+    let b = || target("/b");
+    let first = &target_bytes(0x0a, "/a");
+    let second = &target_bytes(0x12, "/b");
     let attributes = AttributeChange {
         mode: Some(0),
         uid: Some(1),
@@ -165,7 +167,8 @@ fn changes() -> Vec<(ClientOp, Vec<u8>)> {
 
 /// The changes that need or keep the past, and their encodings.
 fn changes_of_the_past() -> Vec<(ClientOp, Vec<u8>)> {
-    let (a, b) = (|| target("/a"), || target("/b"));
+    let a = || target("/a");
+    let b = || target("/b");
     let first = &target_bytes(0x0a, "/a");
     vec![
         (

@@ -24,10 +24,12 @@ use crate::domain::command::{Caller, UserChange, UserOp};
 fn users() -> Vec<(&'static str, UserChange)> {
     let mut changes = Vec::new();
     for (user, grants) in USERS {
-        let (uid, groups) = (Some(0), Vec::new());
+        let uid = Some(0);
+        let groups = Vec::new();
         changes.push((user, UserChange::Add { uid, groups }));
         changes.extend(grants.iter().map(|(at, right)| {
-            let (path, right) = (path(at), *right);
+            let path = path(at);
+            let right = *right;
             (user, UserChange::Grant { path, right })
         }));
     }
@@ -236,9 +238,10 @@ impl Player {
     fn assert_all_can_be_read(&self) {
         let Model { horizon, trees, .. } = &self.model;
         // A version may take over the time of others within the minute.
-        let from = match self.model.is_exact(1, *horizon) {
-            true => *horizon,
-            false => Stamp(minute_end(*horizon).0.saturating_sub(60_000 << 16)),
+        let from = if self.model.is_exact(1, *horizon) {
+            *horizon
+        } else {
+            Stamp(minute_end(*horizon).0.saturating_sub(60_000 << 16))
         };
         let first = trees.partition_point(|(since, _)| *since <= from) - 1;
         for (block, used) in &self.model.seen.runs {
@@ -252,7 +255,8 @@ impl Player {
 
 /// Applies log entries. `split` has the number of entries for each transaction.
 fn apply_split(storage: &mut Storage, records: &[LogRecord], split: &[usize]) -> Vec<Vec<Applied>> {
-    let (mut answers, mut rest) = (Vec::new(), records);
+    let mut answers = Vec::new();
+    let mut rest = records;
     for wanted in split.iter().cycle() {
         if rest.is_empty() {
             break;

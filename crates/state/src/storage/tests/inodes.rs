@@ -87,7 +87,8 @@ impl Rig {
     }
 
     fn handle(&self, raw: &str) -> Handle {
-        let (target, inode) = (target(raw), find(&self.storage, raw).unwrap().inode);
+        let target = target(raw);
+        let inode = find(&self.storage, raw).unwrap().inode;
         Handle { target, inode }
     }
 
@@ -104,7 +105,8 @@ impl Rig {
 
     /// Ends these sessions, and all forwards that are not pinned.
     fn tidy(&mut self, ended: &[SessionId]) {
-        let (ended, through) = (ended.to_vec(), Stamp::PRESENT);
+        let ended = ended.to_vec();
+        let through = Stamp::PRESENT;
         let tidy = UpkeepOp::TidySessions { ended, through };
         while matches!(self.ok(tidy.clone()), Outcome::Reclaimed { more: true, .. }) {}
     }
@@ -144,7 +146,8 @@ fn mount(op: MountOp) -> Op {
 }
 
 fn hard_link(file: &Handle, to: &str) -> Op {
-    let (file, to) = (file.clone(), target(to));
+    let file = file.clone();
+    let to = target(to);
     mount(MountOp::Link { file, to })
 }
 
@@ -183,7 +186,8 @@ fn quota(raw: &str, bytes: u64) -> Op {
 }
 
 fn user(name: &str, limits: Vec<Limit>) -> Subject {
-    let (user, key) = (name.to_owned(), None);
+    let user = name.to_owned();
+    let key = None;
     Subject::User(Credential {
         user,
         key,
@@ -194,8 +198,10 @@ fn user(name: &str, limits: Vec<Limit>) -> Subject {
 
 impl Rig {
     fn add_user(&mut self, name: &str, home: &str) {
-        let (uid, groups) = (None, Vec::new());
-        let (path, right) = (path(home), Right::Write);
+        let uid = None;
+        let groups = Vec::new();
+        let path = path(home);
+        let right = Right::Write;
         for change in [UserChange::Add { uid, groups }, UserChange::Grant { path, right }] {
             let user = name.to_owned();
             self.ok(UserOp { user, change });
@@ -235,10 +241,8 @@ fn an_ended_session_changes_nothing_and_its_locks_do_not_count() {
     for end in endings {
         let mut rig = Rig::new();
         rig.ok(touch("/a"));
-        let (old, take) = (
-            rig.open_session(),
-            lock_op(&rig.handle("/a"), EXCLUSIVE, LockAction::Take),
-        );
+        let old = rig.open_session();
+        let take = lock_op(&rig.handle("/a"), EXCLUSIVE, LockAction::Take);
         assert_eq!(rig.step(old, take.clone()), Ok(Outcome::Changed));
         end(&mut rig, old);
         assert_eq!(refused(rig.step(old, touch("/b"))), Reason::SessionEnded);
@@ -336,7 +340,8 @@ fn a_file_that_is_deleted_forever_is_not_kept_for_those_who_have_it_open() {
         if is_deleted_first {
             rig.ok(remove("/a", false));
         }
-        let (target, recursive) = (target("/a"), false);
+        let target = target("/a");
+        let recursive = false;
         rig.ok(ClientOp::DeleteForever { target, recursive });
         assert_eq!(rig.follow(&file), Err(Reason::StaleHandle));
         assert_eq!(dump(&rig.storage)["contents"], []);
@@ -392,7 +397,8 @@ fn links_have_limits() {
 #[test]
 fn only_a_file_that_its_creator_deletes_at_once_leaves_no_past() {
     let mut rig = Rig::new();
-    let (session, other) = (rig.open_session(), rig.open_session());
+    let session = rig.open_session();
+    let other = rig.open_session();
     for (name, wait_ms, deleter, past) in [("a", 0, session, 0), ("b", 5000, session, 1), ("c", 0, other, 1)]
     {
         let raw = format!("/{name}");
@@ -454,7 +460,9 @@ fn the_commands_and_records_of_mounts_do_not_change() {
     for op in [mkdir("/q"), quota("/q", 10), small, touch("/b")] {
         rig.ok(op);
     }
-    let (session, a, b) = (rig.open_session(), rig.handle("/q/a"), rig.handle("/b"));
+    let session = rig.open_session();
+    let a = rig.handle("/q/a");
+    let b = rig.handle("/b");
     let times = |file: Handle| {
         mount(MountOp::SetInode {
             file,
@@ -483,7 +491,8 @@ fn the_commands_and_records_of_mounts_do_not_change() {
         remove("/q/a", false),
         mount(MountOp::CloseSession),
     ];
-    let (ended, through) = (vec![SessionId(300)], Stamp(9));
+    let ended = vec![SessionId(300)];
+    let through = Stamp(9);
     let ops = [
         rig.request(session, 300, &steps),
         UpkeepOp::TidySessions { ended, through }.into(),

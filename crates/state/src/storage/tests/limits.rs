@@ -51,7 +51,8 @@ fn write_runs(storage: &mut Storage, runs: u64) {
 }
 
 fn forever(raw: &str) -> Op {
-    let (target, recursive) = (target(raw), true);
+    let target = target(raw);
+    let recursive = true;
     Op::Client(ClientOp::DeleteForever { target, recursive })
 }
 
@@ -67,7 +68,8 @@ pub fn reclaim_all(storage: &mut Storage, horizon: Stamp) -> usize {
 
 /// Makes `/NAME` with so many levels, itself included. Returns the inode of the lowest.
 fn chain(storage: &mut Storage, name: &str, levels: u64) -> u64 {
-    let (top, new) = (format!("/{name}"), "/new");
+    let top = format!("/{name}");
+    let new = "/new";
     let Ok(Outcome::Created { inode }) = apply_op(storage, mkdir(&top)) else {
         panic!("{top} is not created");
     };
@@ -141,7 +143,8 @@ fn no_change_makes_a_tree_deeper_than_the_limit() {
     assert_too_deep(&mut storage, ClientOp::MoveInside { target }.into());
 
     // What was deleted does not count any more, although the recorded height stays.
-    let (target, recursive) = (InodeId(bottom).into(), true);
+    let target = InodeId(bottom).into();
+    let recursive = true;
     apply_op(&mut storage, ClientOp::Delete { target, recursive }.into()).unwrap();
     apply_op(
         &mut storage,

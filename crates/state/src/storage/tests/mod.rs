@@ -433,10 +433,8 @@ fn set_next_numbers(storage: &Storage, inode: u64, block: u64) {
 fn differences(before: &Dump, after: &Dump) -> BTreeMap<&'static str, usize> {
     let mut differences = BTreeMap::new();
     for (name, table) in before {
-        let (old, new): (BTreeMap<_, _>, BTreeMap<_, _>) = (
-            table.iter().cloned().collect(),
-            after[name].iter().cloned().collect(),
-        );
+        let old: BTreeMap<_, _> = table.iter().cloned().collect();
+        let new: BTreeMap<_, _> = after[name].iter().cloned().collect();
         let gone = old.keys().filter(|key| !new.contains_key(*key)).count();
         let changed = new
             .iter()

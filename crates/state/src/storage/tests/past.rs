@@ -386,7 +386,8 @@ fn a_copy_has_the_same_blocks_until_the_last_of_both_has_expired() {
     do_at(&mut storage, 2 * MINUTE, remove("/f", false));
     let then = Stamp::end_of(MINUTE);
     do_at(&mut storage, 3 * MINUTE, copy("/f", then, "/g"));
-    let (old, new) = (past(&storage, "f"), find(&storage, "/g").unwrap());
+    let old = past(&storage, "f");
+    let new = find(&storage, "/g").unwrap();
     assert_eq!((old, new.size), (vec![(5, 60, 120, Change::Deleted)], 5));
     let expire = |storage: &mut Storage| do_at(storage, 5 * MINUTE, reclaim(9, Stamp::PRESENT));
     expire(&mut storage);
@@ -399,7 +400,8 @@ fn a_copy_has_the_same_blocks_until_the_last_of_both_has_expired() {
 fn sizes_of_kept_files(storage: &Storage) -> Vec<u64> {
     use crate::domain::history::kept_files::{Position, Walk};
     storage.read(|view| {
-        let (mut walk, mut sizes) = (Walk::new(view, Position::before(InodeId::ROOT))?, Vec::new());
+        let mut walk = Walk::new(view, Position::before(InodeId::ROOT))?;
+        let mut sizes = Vec::new();
         while walk.position().is_some() {
             sizes.extend(walk.step()?.map(|file| file.entry.size));
         }
@@ -515,10 +517,8 @@ fn a_quota_is_refused_by_the_name_of_its_directory() {
         set_quota("/a", Some(9), Some(2)),
     ]);
     apply_op(&mut storage, allocate("/a/b/f", 12, 4, &[1, 2])).unwrap();
-    let (files, bytes) = (
-        "quota exceeded: /a may have 2 files",
-        "quota exceeded: /a may have 9 bytes",
-    );
+    let files = "quota exceeded: /a may have 2 files";
+    let bytes = "quota exceeded: /a may have 9 bytes";
     assert_refused(
         &mut storage,
         vec![

@@ -67,7 +67,8 @@ impl Mount {
     }
 
     fn handle(&self, raw: &str) -> Handle {
-        let (target, inode) = (target(raw), self.file(raw).inode);
+        let target = target(raw);
+        let inode = self.file(raw).inode;
         Handle { target, inode }
     }
 
@@ -77,7 +78,9 @@ impl Mount {
 
     /// An allocation whose bytes nobody reads.
     fn reserve(&mut self, raw: &str, length: u64) -> Result<Source, Refusal> {
-        let (file, size, plan) = (self.handle(raw), length, self.plan());
+        let file = self.handle(raw);
+        let size = length;
+        let plan = self.plan();
         let (_, first) = allocated(Ok(self.apply(
             ClientOp::Stage {
                 ahead: false,
@@ -88,7 +91,8 @@ impl Mount {
             }
             .into(),
         )?));
-        let (first, offset) = (BlockId(first), 0);
+        let first = BlockId(first);
+        let offset = 0;
         Ok(Source::Staged {
             first,
             offset,
@@ -172,7 +176,8 @@ impl Mount {
             }
             let mut bytes = vec![0; used.bytes_of(block) as usize];
             for extent in extents_of(view, block).unwrap() {
-                let (from, length) = (extent.stored_offset as usize, extent.length as usize);
+                let from = extent.stored_offset as usize;
+                let length = extent.length as usize;
                 bytes[extent.offset as usize..][..length]
                     .copy_from_slice(&stored(extent.stored)[from..][..length]);
             }
@@ -204,10 +209,12 @@ impl Mount {
     /// Deletes these files for good. Nothing may be left of any content.
     fn assert_all_goes(mut self, files: &[&str]) {
         for raw in files {
-            let (target, recursive) = (target(raw), false);
+            let target = target(raw);
+            let recursive = false;
             let _ = self.apply(ClientOp::DeleteForever { target, recursive }.into());
         }
-        let (ended, through) = (vec![self.session], Stamp::PRESENT);
+        let ended = vec![self.session];
+        let through = Stamp::PRESENT;
         self.apply(UpkeepOp::TidySessions { ended, through }.into())
             .unwrap();
         while let Ok(Outcome::Reclaimed { more: true, .. }) = self.apply(reclaim(100_000, Stamp::PRESENT)) {}

@@ -27,7 +27,8 @@ fn begin(storage: &mut Storage, raw: &str, size: u64) -> Result<(u64, u64), Stri
 }
 
 fn give_up((inode, first): (u64, u64)) -> Op {
-    let (inode, first) = (InodeId(inode), BlockId(first));
+    let inode = InodeId(inode);
+    let first = BlockId(first);
     Op::Client(ClientOp::Abandon { inode, first })
 }
 
@@ -185,7 +186,8 @@ fn content_of_unknown_size_gets_what_the_quota_has() {
         let (_, first) = allocated(Ok(apply_op(&mut storage, op).ok()?));
         Some(run_at(&storage, first)?.run.count * MIB)
     };
-    let (mut parts, mut sum) = (Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut sum = 0;
     while let Some(size) = part(sum) {
         parts.push(size / MIB);
         sum += size;
@@ -252,7 +254,8 @@ fn the_quotas_of_an_older_format_are_counted_while_they_change() {
 }
 
 fn shares(storage: &Storage) -> (Vec<Share>, Sums) {
-    let (mut found, mut sums) = (Vec::new(), Sums::default());
+    let mut found = Vec::new();
+    let mut sums = Sums::default();
     let read =
         |view: &StateView<'_>| Shares::new(Shortage::Blocks).read(view, 100, |share| found.push(share));
     assert!(!storage.read(read));

@@ -114,7 +114,9 @@ fn assert_scans<T: ReadTables<Error = StorageError>>(tables: &T) {
         assert_eq!(run.map(|used| used.run.first.0), expected, "run of {block}");
     }
     let two = || (2, vec![2, 3]);
-    let (garbage, staged, last) = ((255, vec![3, 1]), (256, vec![3, 2]), (260, vec![2, 3]));
+    let garbage = (255, vec![3, 1]);
+    let staged = (256, vec![3, 2]);
+    let last = (260, vec![2, 3]);
     let every = vec![two(), garbage.clone(), staged.clone(), last.clone()];
     for (first, count, expected) in [
         (0, u64::MAX, every.clone()),

@@ -26,7 +26,8 @@ fn bytes_per_file(count: u64, format: Option<u32>, name: fn(u64) -> String) -> f
         apply_op(&mut storage, UpkeepOp::RaiseFormat { format }.into()).unwrap();
     }
     let bytes = |storage: &Storage| storage.read(|view| view.bytes());
-    let (empty, block_size) = (bytes(&storage), 4 << 20);
+    let empty = bytes(&storage);
+    let block_size = 4 << 20;
     for begin in (1..=count).step_by(BATCH as usize) {
         let numbers = begin..=count.min(begin + BATCH - 1);
         let stage = |n: u64| {

@@ -76,10 +76,8 @@ pub fn decoded(dump: &Dump) -> Decoded {
     let numbers = |servers: Vec<ServerId>| servers.into_iter().map(|server| server.0).collect();
     let table = |name: &str| dump[name].iter();
     let run = |(key, value): &(Vec<u8>, Vec<u8>)| (be(key), codec::decode_run(key, value).unwrap());
-    let (written, open): (BTreeMap<_, _>, BTreeMap<_, _>) = (
-        table("runs").map(run).collect(),
-        table("writes").map(run).collect(),
-    );
+    let written: BTreeMap<_, _> = table("runs").map(run).collect();
+    let open: BTreeMap<_, _> = table("writes").map(run).collect();
     let is_open = |used: &UsedRun| matches!(used.write, WriteState::Open(_));
     assert!(!written.values().any(is_open) && open.values().all(is_open));
     let meta = |name: &[u8]| table("meta").find(|(key, _)| key == name).map(|(_, value)| value);
@@ -256,7 +254,8 @@ impl Decoded {
 
     fn assert_totals(&self) {
         for (inode, record) in &self.directories {
-            let (mut sum, mut versions) = (Totals::default(), Totals::default());
+            let mut sum = Totals::default();
+            let mut versions = Totals::default();
             let past = self.past.iter().filter(|((parent, _), _)| parent == inode);
             for past in past.flat_map(|(_, past)| past).filter(|past| past.role.kept) {
                 assert!(past.is_version() || past.is_marker(), "{past:?}");

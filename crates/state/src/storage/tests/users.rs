@@ -15,7 +15,8 @@ fn user(user: &str, change: UserChange) -> Op {
 }
 
 fn add(name: &str) -> Op {
-    let (uid, groups) = (None, vec![7]);
+    let uid = None;
+    let groups = vec![7];
     user(name, UserChange::Add { uid, groups })
 }
 
@@ -29,7 +30,8 @@ fn revoke(name: &str, raw: &str) -> Op {
 }
 
 fn add_key(name: &str, id: &str) -> Op {
-    let (id, sealed) = (id.to_owned(), b"sealed".to_vec());
+    let id = id.to_owned();
+    let sealed = b"sealed".to_vec();
     user(name, UserChange::AddKey { id, sealed })
 }
 
@@ -327,7 +329,8 @@ fn lists_of_objects_hide_the_past_of_a_directory_that_was_moved_away() {
     let (_dir, mut storage) = temporary(with_users);
     apply_op(&mut storage, touch("/a/d/secret")).unwrap();
     apply_op(&mut storage, snapshot_of("before", Stamp::PRESENT)).unwrap();
-    let (before, bucket) = (counters(&storage).last_stamp, find(&storage, "/a").unwrap().inode);
+    let before = counters(&storage).last_stamp;
+    let bucket = find(&storage, "/a").unwrap().inode;
     for (from, to, is_seen) in [("/a/d", "/a/e", true), ("/a/e", "/b/e", false)] {
         apply_op(&mut storage, rename(from, to, Replace::No)).unwrap();
         for (at, prefix) in [(None, ""), (None, "d/"), (Some(before), ""), (Some(before), "d/")] {
@@ -407,10 +410,12 @@ fn settings_about_versions_need_the_right_to_administer() {
         ..AttributeChange::default()
     };
     let set = |raw, name, value| {
-        let (target, attributes) = (target(raw), change(name, value));
+        let target = target(raw);
+        let attributes = change(name, value);
         Op::Client(ClientOp::SetAttributes { target, attributes })
     };
-    let (of_objects, of_versions) = (Some(r#"[{"days":1}]"#), Some(r#"[{"noncurrent_days":1}]"#));
+    let of_objects = Some(r#"[{"days":1}]"#);
+    let of_versions = Some(r#"[{"noncurrent_days":1}]"#);
     by(&mut storage, subject("anna"), set("/a/d", LIFECYCLE, of_objects)).unwrap();
     by(
         &mut storage,

@@ -118,16 +118,18 @@ impl Bucket {
 
     fn file_of(&self, key: &str) -> String {
         let path = format!("/b{}", path_of(key));
-        match find(&self.storage, &path).is_some_and(|entry| entry.is_directory()) {
-            true => format!("{path}/{ITSELF}"),
-            false => path,
+        if find(&self.storage, &path).is_some_and(|entry| entry.is_directory()) {
+            format!("{path}/{ITSELF}")
+        } else {
+            path
         }
     }
 
     /// All that a list shows, page by page.
     fn list(&self, with_versions: bool, limit: usize) -> Vec<(String, ListItemKind)> {
         let bucket = find(&self.storage, "/b").unwrap();
-        let (mut all, mut next) = (Vec::new(), Some(Position::default()));
+        let mut all = Vec::new();
+        let mut next = Some(Position::default());
         while let Some(after) = next {
             let page = self.storage.reader().read(|view| {
                 let question = Question {
@@ -154,10 +156,8 @@ impl Bucket {
             let ListItemKind::Listed(version) = what else {
                 panic!("{what:?}")
             };
-            let (file, at) = (
-                target(&format!("/b{}", path_of(&key))),
-                VERSION_MOMENTS.start + version.stored.0,
-            );
+            let file = target(&format!("/b{}", path_of(&key)));
+            let at = VERSION_MOMENTS.start + version.stored.0;
             let read =
                 |view: &StateView<'_>| place_at(view, Demand::UNCHECKED, &file, Stamp(at), LastLink::Follow);
             let read = self.storage.read(read).ok().and_then(|place| place.entry);

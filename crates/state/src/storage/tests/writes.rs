@@ -25,7 +25,8 @@ fn a_staged_allocation_writes_only_its_run_and_the_counters() {
         ("full", 9, 14),
         ("full", 10, 17),
     ] {
-        let (before, old) = (dump(&storage), counters(&storage));
+        let before = dump(&storage);
+        let old = counters(&storage);
         let answer = apply(
             &mut storage,
             &[at(5_000, stage(&format!("/d/{name}"), 9, 4, &[3, 1]))],
@@ -458,7 +459,8 @@ fn content(storage: &Storage, raw: &str) -> Option<u64> {
 #[test]
 fn an_allocation_without_finalize_does_not_change_the_file() {
     let (_dir, mut storage) = state_after([allocate("/f", 12, 4, &[1, 2]), finalize("/f", 2, 12)]);
-    let (root, before) = (find(&storage, "/"), find(&storage, "/f"));
+    let root = find(&storage, "/");
+    let before = find(&storage, "/f");
     let (inode, first) = allocated(apply_op(&mut storage, allocate("/f", 5, 4, &[1, 2])));
     assert_eq!((inode, first), (2, 4), "the same inode");
     let open = find(&storage, "/f").unwrap();

@@ -36,7 +36,8 @@ impl Leader {
     /// Creates a file whose last block is one byte short, and at `path` a second file that repeats the first one
     /// `times` times.
     fn repeat(&self, path: &str, blocks: u64, block_size: u64, times: usize) {
-        let (part, size) = (format!("{path}.part"), blocks * block_size - 1);
+        let part = format!("{path}.part");
+        let size = blocks * block_size - 1;
         let plan = plan_of(block_size, 1, &[1]);
         let Ok(Outcome::Allocated { inode, .. }) = self.state.apply(allocate(&part, size, Some(plan))) else {
             panic!("{part} is not allocated")
@@ -55,7 +56,8 @@ impl Leader {
 
 #[test]
 fn a_file_is_not_ordered_past_a_limit() {
-    let (half, all) = (MAX_BLOCKS / 2, u64::MAX);
+    let half = MAX_BLOCKS / 2;
+    let all = u64::MAX;
     for (what, blocks, block_size, times, reported, free_space, is_ordered) in [
         ("the most blocks", half, 2, 2, half, all, true),
         ("more blocks", half + 1, 2, 2, half + 1, all, false),

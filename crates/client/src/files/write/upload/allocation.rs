@@ -57,7 +57,8 @@ impl Upload<'_> {
         size: Option<u64>,
         takes_shards: bool,
     ) -> crate::Result<u64> {
-        let (files, part) = (&self.files, self.files.part);
+        let files = &self.files;
+        let part = self.files.part;
         let before = self.before + offset;
         // Request at least one byte, so that an empty file is committed like any other file and just uses no block. If
         // the size is unknown, each allocation is as large as all earlier allocations together, which keeps their

@@ -41,7 +41,8 @@ impl Upload<'_> {
             }
         }
         all.sort_by_key(|homeless| homeless.at);
-        let (mut at, failure) = (all[0].at, all[0].failure.take());
+        let mut at = all[0].at;
+        let failure = all[0].failure.take();
         let data = Bytes::from(Vec::from_iter(all.into_iter().map(|homeless| homeless.data)).concat());
         let NotStored {
             mut error,
@@ -65,7 +66,8 @@ impl Upload<'_> {
             self.avoided.splice(..0, failed.iter().cloned());
             self.avoided.truncate(MAX_AVOIDED);
             self.give_up_from(at).await;
-            let (size, offset) = (data.len() as u64, self.sent.size - data.len() as u64);
+            let size = data.len() as u64;
+            let offset = self.sent.size - data.len() as u64;
             if !self
                 .allocate_behind(offset, Some(size), false)
                 .await
@@ -88,7 +90,8 @@ impl Upload<'_> {
                 let part = rest.split_to(rest.len().min(block.size as usize));
                 // Later bytes go into another allocation, so the last block must not count as full.
                 block.size = part.len() as u64;
-                let (length, payload) = (part.len(), Payload::new(part));
+                let length = part.len();
+                let payload = Payload::new(part);
                 block.crc32c = Some(payload.crc32c);
                 let written = self
                     .files

@@ -49,9 +49,10 @@ impl Upload<'_> {
 
     async fn send_block(&mut self, block: Block, data: Bytes, is_last: bool) -> Result<()> {
         let length = data.len();
-        let permit = match is_last && length as u64 <= SMALL {
-            true => self.permit.take(),
-            false => Some(self.permit_for(length as u64).await?),
+        let permit = if is_last && length as u64 <= SMALL {
+            self.permit.take()
+        } else {
+            Some(self.permit_for(length as u64).await?)
         };
         self.md5.add(data.clone()).await?;
         let payload = Payload::new(data);
@@ -61,10 +62,12 @@ impl Upload<'_> {
         self.sent.allocations[at.0].blocks[at.1].crc32c = Some(payload.crc32c);
         self.used += 1;
         let replication = self.sent.allocations.last().map_or(0, |it| it.replication);
-        let (files, (stored, is_stored)) = (self.files.clone(), oneshot::channel());
+        let files = self.files.clone();
+        let (stored, is_stored) = oneshot::channel();
         let before = self.last_stored.replace(is_stored);
         let write = async move {
-            let (_permit, data) = (permit, payload.data.clone());
+            let _permit = permit;
+            let data = payload.data.clone();
             let written = files.try_block(block, replication, true, payload).await;
             match (written, OptionFuture::from(before).await) {
                 (Ok(missing), None | Some(Ok(()))) => {
@@ -80,9 +83,10 @@ impl Upload<'_> {
         };
         // If this is the last block and no other block is in transfer, write it in the current task instead of spawning
         // a task.
-        match is_last && self.sending.is_empty() {
-            true => self.settle(write.await).await?,
-            false => drop(self.sending.spawn(write)),
+        if is_last && self.sending.is_empty() {
+            self.settle(write.await).await?;
+        } else {
+            drop(self.sending.spawn(write));
         }
         Ok(())
     }
@@ -96,9 +100,10 @@ impl Upload<'_> {
 
     /// Processes the results of finished blocks, and waits until at most `most` blocks are still in transfer.
     pub(super) async fn collect(&mut self, most: usize) -> Result<()> {
-        while let Some(ended) = match self.sending.len() > most {
-            true => self.sending.join_next().await,
-            false => self.sending.try_join_next(),
+        while let Some(ended) = if self.sending.len() > most {
+            self.sending.join_next().await
+        } else {
+            self.sending.try_join_next()
         } {
             self.settle(ended.map_err(died)?).await?;
         }

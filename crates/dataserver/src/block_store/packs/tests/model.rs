@@ -151,7 +151,8 @@ impl Trial {
         self.dir = after;
         for id in IDS {
             let found = get(&self.store, id).ok();
-            let (before, after) = (self.model.get(&id), possible.get(&id));
+            let before = self.model.get(&id);
+            let after = possible.get(&id);
             assert!(
                 found.as_ref() == before || found.as_ref() == after,
                 "block {id} after a crash"

@@ -25,9 +25,11 @@ async fn write(packed_below: u64, size: usize, count: u64) -> (f64, f64) {
     let dir = TempDir::new().unwrap();
     let store = BlockStore::open_with(dir.path(), Some(0), packed_below, None).unwrap();
     let data = Bytes::from(bytes(size, 1));
-    let (begun, before) = (Instant::now(), processor_time());
+    let begun = Instant::now();
+    let before = processor_time();
     let writers = (0..32).map(|writer| {
-        let (store, data) = (store.clone(), data.clone());
+        let store = store.clone();
+        let data = data.clone();
         tokio::spawn(async move {
             for id in (1 + writer..=count).step_by(32) {
                 let writer = store.write(BlockId(id), data.len() as u64).unwrap();

@@ -200,9 +200,10 @@ pub(crate) fn replace<T: Tables>(
     entry: Entry,
 ) -> Result<(), T::Error> {
     discard_open_writes(tables, context.now_ms, &entry)?;
-    match has_versions(tables)? {
-        true => retire(tables, context, directory, name, entry, Change::Replaced),
-        false => older_formats::replace(tables, context, directory, name, entry),
+    if has_versions(tables)? {
+        retire(tables, context, directory, name, entry, Change::Replaced)
+    } else {
+        older_formats::replace(tables, context, directory, name, entry)
     }
 }
 
@@ -237,9 +238,10 @@ fn weight_of(past: &PastEntry) -> Growth {
     } else {
         0
     };
-    match past.role.kept {
-        true => Growth::new(bytes, 1).as_versions(),
-        false => Growth::default(),
+    if past.role.kept {
+        Growth::new(bytes, 1).as_versions()
+    } else {
+        Growth::default()
     }
 }
 

@@ -129,7 +129,8 @@ impl Level {
         places: Vec<DirectorySpan>,
         records: &mut usize,
     ) -> Result<Self, T::Error> {
-        let (prefix, after) = (behind(&question.prefix, &key), behind(&question.after.key, &key));
+        let prefix = behind(&question.prefix, &key);
+        let after = behind(&question.after.key, &key);
         // If the start position lies inside a subdirectory, reading continues after that subdirectory's name. The loop
         // below sets the subdirectory itself aside.
         let way = after.find('/').unwrap_or(after.len());
@@ -313,9 +314,10 @@ impl Level {
             }
             let is_unread = question.view.is_some() && versions.iter().any(|it| it.entry.is_file());
             let (objects, directories) = split(tables, question, versions)?;
-            match is_unread {
-                true => drop(self.waiting.insert(format!("{name}/"), DeferredItem::Unread)),
-                false => self.put_aside(&name, directories),
+            if is_unread {
+                drop(self.waiting.insert(format!("{name}/"), DeferredItem::Unread));
+            } else {
+                self.put_aside(&name, directories);
             }
             if !objects.is_empty() {
                 return Ok(Next::Object(format!("{}{name}", self.key), objects));
@@ -398,7 +400,8 @@ fn names_from<T: ReadTables>(
         return Ok((page.children.into_iter().map(version).collect(), page.next));
     }
     let mut names = Vec::new();
-    let (mut from, mut read) = (from.to_owned(), 0);
+    let mut from = from.to_owned();
+    let mut read = 0;
     while names.len() < most && read < MAX_VERSIONS {
         let mut next: Option<String> = None;
         for place in places {
@@ -461,7 +464,8 @@ fn some_versions_of<T: ReadTables>(
         }
         if let Some(view) = question.view {
             let entries = view.leads(tables, directory, name, needs_all)?.into_iter();
-            let (since, until) = (Stamp::default(), Stamp::PRESENT);
+            let since = Stamp::default();
+            let until = Stamp::PRESENT;
             versions.extend(entries.map(|entry| Version {
                 entry,
                 directory,
@@ -471,7 +475,8 @@ fn some_versions_of<T: ReadTables>(
             continue;
         }
         let mut add = |entry: Entry, until: Stamp| {
-            let (since, until) = (entry.first().max(place.since), until.min(place.until));
+            let since = entry.first().max(place.since);
+            let until = until.min(place.until);
             if since < until {
                 versions.push(Version {
                     entry,

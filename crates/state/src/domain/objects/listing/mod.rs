@@ -187,7 +187,9 @@ impl<T: ReadTables> Walk<'_, T> {
             since: Stamp::default(),
             until: Stamp::PRESENT,
         };
-        let (mut places, mut key, mut directories) = (vec![root], String::new(), Vec::new());
+        let mut places = vec![root];
+        let mut key = String::new();
+        let mut directories = Vec::new();
         while let Some((part, _)) = self.question.prefix[key.len()..].split_once('/') {
             for name in names_of(part) {
                 directories = versions_of(self.tables, self.question, &places, &name)?;
@@ -291,9 +293,10 @@ impl<T: ReadTables> Walk<'_, T> {
                     .collect()
             }
         };
-        Ok(match all.is_empty() {
-            true => ControlFlow::Continue(()),
-            false => self.found(key, all),
+        Ok(if all.is_empty() {
+            ControlFlow::Continue(())
+        } else {
+            self.found(key, all)
         })
     }
 
@@ -307,9 +310,10 @@ impl<T: ReadTables> Walk<'_, T> {
             ..
         } = self.question;
         let is_full = |page: &Page, bytes| page.found.len() >= *limit || bytes >= MAX_BYTES;
-        let ends = match delimiter.is_empty() {
-            true => None,
-            false => key[prefix.len()..].find(delimiter.as_str()),
+        let ends = if delimiter.is_empty() {
+            None
+        } else {
+            key[prefix.len()..].find(delimiter.as_str())
         };
         if let Some(ends) = ends {
             if is_full(&self.page, self.bytes) {

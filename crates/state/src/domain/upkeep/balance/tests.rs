@@ -87,7 +87,8 @@ impl Cluster {
 
     /// The next plan, after a pass of FSCK that finds nothing to do.
     fn plan(&self, limit: usize) -> Relocations {
-        let (replica_map, slice) = (self.replica_map(), self.records());
+        let replica_map = self.replica_map();
+        let slice = self.records();
         let none = Relocations::new();
         let mut fsck = Fsck::new(&replica_map, &none, SETTINGS);
         fsck.check(&slice, &mut OpenWrites::default(), std::time::Instant::now());

@@ -101,7 +101,9 @@ impl Conversion {
             Storage::Replicated { since_ms } => {
                 let blocks = run.first.0..run.first.0 + run.count;
                 let fits = blocks.end <= CODED_BELOW && used.bytes_of(run.first) <= MAX_CODED_BYTES;
-                (fits && used.bytes_in(blocks) >= MIN_CODED_BYTES).then_some(())?;
+                if !fits || used.bytes_in(blocks) < MIN_CODED_BYTES {
+                    return None;
+                }
                 // Use the absolute difference: a write time far in the future comes from a wrong clock, and must not
                 // delay the conversion.
                 policy.now_ms.abs_diff(since_ms) >= policy.delay_ms
@@ -147,7 +149,8 @@ impl FsckPlan {
     /// Drops the planned conversions whose target DataServers lack the space, but always keeps the first. Otherwise the
     /// shards of many blocks could fill the disks before any block is complete and frees its replicas.
     pub fn fit_conversions(&mut self, replica_map: &ReplicaMap) {
-        let (mut taken, mut is_first) = (BTreeMap::<ServerId, u64>::new(), true);
+        let mut taken = BTreeMap::<ServerId, u64>::new();
+        let mut is_first = true;
         self.conversions.retain(|_, copies| {
             let mut fits = true;
             for copy in copies {
@@ -165,7 +168,9 @@ impl FsckPlan {
 impl RunCheck<'_> {
     /// Plans the next step in converting a block between replicas and shards, if it needs a conversion.
     pub(super) fn convert(&mut self, judged: Judgement<'_>) {
-        let (view, run, bytes) = (judged.view, &self.used.run, self.used.bytes_of(judged.view.block));
+        let view = judged.view;
+        let run = &self.used.run;
+        let bytes = self.used.bytes_of(judged.view.block);
         if view.block.0.is_multiple_of(GROUP) {
             self.end_group();
         }
@@ -197,7 +202,9 @@ impl RunCheck<'_> {
     /// Marks a block as ready for the switch of its record if all its new shards or replicas are reported, and
     /// otherwise plans the missing copies. Returns `false` if the conversion is blocked.
     fn advance(&mut self, conversion: &mut Conversion, judged: Judgement<'_>) -> bool {
-        let (block, run, scheme) = (judged.view.block, &self.used.run, conversion.scheme);
+        let block = judged.view.block;
+        let run = &self.used.run;
+        let scheme = conversion.scheme;
         let group = block.0 - block.0 % GROUP;
         if self.choice.0.replace((scheme, run.replication, group)) != Some((scheme, run.replication, group)) {
             self.choice.1 = self

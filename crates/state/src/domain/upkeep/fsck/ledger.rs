@@ -101,7 +101,8 @@ impl Totals {
     /// Adds the results of one region to the totals, or subtracts them, depending on the operator `with`.
     fn change(&mut self, found: &RegionFindings, with: fn(u64, u64) -> u64) {
         let change = |sum: &mut u64, part: u64| *sum = with(*sum, part);
-        let (sums, counts) = (&mut self.counts, &found.counts);
+        let sums = &mut self.counts;
+        let counts = &found.counts;
         change(&mut sums.blocks, counts.blocks);
         change(&mut sums.under_replicated, counts.under_replicated);
         change(&mut sums.over_replicated, counts.over_replicated);
@@ -306,8 +307,9 @@ impl Ledger {
         let (Some((last, ..)), Some(records)) = (last.filter(has_same_rules), records.regions) else {
             return self.find_regions(read).map(|()| BTreeSet::new());
         };
-        let (mut changed, mut others, mut has_other_targets) =
-            (BTreeSet::from_iter(records), Vec::new(), false);
+        let mut changed = BTreeSet::from_iter(records);
+        let mut others = Vec::new();
+        let mut has_other_targets = false;
         for server in replica_map.servers() {
             match last
                 .server(server.server)
@@ -344,7 +346,9 @@ impl Ledger {
 
     /// Finds all regions that contain block runs, and marks them as outdated. Reads only one run per region.
     fn find_regions<E>(&mut self, read: Read<'_, E>) -> Result<(), E> {
-        let (mut from, records, blocks) = (0, 1, 1);
+        let mut from = 0;
+        let records = 1;
+        let blocks = 1;
         while let Some(part) = read(from..u64::MAX, SliceBounds { records, blocks })?
             .parts
             .first()
@@ -407,7 +411,8 @@ impl Ledger {
         now: Instant,
         read: Read<'_, E>,
     ) -> Result<(), E> {
-        let (mut bytes, mut has_runs) = (0, false);
+        let mut bytes = 0;
+        let mut has_runs = false;
         each_slice(read, region, |slice| {
             if !slice.parts.is_empty() && !std::mem::replace(&mut has_runs, true) {
                 fsck.sweep = fsck.replica_map.sweep(region.blocks());

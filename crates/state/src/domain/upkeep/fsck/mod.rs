@@ -257,7 +257,8 @@ impl<'c> Fsck<'c> {
     /// only recorded in `open`.
     pub fn check(&mut self, slice: &RunSlice, open: &mut OpenWrites, now: Instant) {
         for part in &slice.parts {
-            let (run, blocks) = (&part.used.run, part.blocks.clone());
+            let run = &part.used.run;
+            let blocks = part.blocks.clone();
             match part.used.write {
                 WriteState::Open(_) => {
                     self.unfinished.is_timed = true;
@@ -417,19 +418,15 @@ impl RunCheck<'_> {
     /// Plans to remove the replicas and shards that the record does not list, except those that a running conversion
     /// has created.
     fn remove_surplus(&mut self, judged: Judgement<'_>) {
-        let (view, next) = (
-            judged.view,
-            self.conversion.as_ref().map(|conversion| conversion.scheme),
-        );
+        let view = judged.view;
+        let next = self.conversion.as_ref().map(|conversion| conversion.scheme);
         for surplus in judged.removable().filter(|it| Some(it.scheme) != next) {
             self.unfinished.has_surplus = true;
             if self.plan.surplus.len() >= self.settings.max_surplus {
                 return;
             }
-            let (server, block) = (
-                surplus.server,
-                number_of(view.block, surplus.scheme, surplus.index),
-            );
+            let server = surplus.server;
+            let block = number_of(view.block, surplus.scheme, surplus.index);
             self.plan.surplus.push(Replica { server, block });
             for (index, keeper) in view.expected.iter().enumerate() {
                 let keepers = self.plan.keepers.entry(view.number(index)).or_default();

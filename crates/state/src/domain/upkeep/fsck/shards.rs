@@ -17,7 +17,8 @@ impl RunCheck<'_> {
         if judged.is_settled() {
             return;
         }
-        let (view, is_missing) = (judged.view, judged.health == Health::Missing);
+        let view = judged.view;
+        let is_missing = judged.health == Health::Missing;
         // Do not wait for silent DataServers if the block is unreadable or predates the last restore. A restored state
         // lacks the moves since its backup.
         let is_hurried = is_missing || view.block < self.settings.epoch_from;

@@ -121,7 +121,8 @@ impl ReplicaMap {
             .iter()
             .filter(|reported| reported.status != ServerStatus::Down);
         let count = |key: fn(&ReportedServer) -> u32| counts_of(present.clone().map(key)).len();
-        let (zones, hosts) = (count(|it| it.place.zone), count(|it| it.place.host));
+        let zones = count(|it| it.place.zone);
+        let hosts = count(|it| it.place.host);
         ReplicaMap {
             room_for_shards: ReplicaMap::room_for_shards(present),
             servers,

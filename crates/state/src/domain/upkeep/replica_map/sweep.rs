@@ -220,7 +220,8 @@ impl<'r, 'c, S: BorrowMut<Sweep<'c>>> Views<'r, 'c, S> {
         if self.blocks.start == self.sample.ends.0 {
             self.blocks.start = self.sample.ends.1;
         }
-        let (start, length) = (self.blocks.start, 16 * self.run.servers.len().max(1) as u64);
+        let start = self.blocks.start;
+        let length = 16 * self.run.servers.len().max(1) as u64;
         if start >= self.sample.ends.1 {
             let reported = self.sweep.borrow().peek();
             let moved = self.moved.peek().map(|(block, _)| *block);

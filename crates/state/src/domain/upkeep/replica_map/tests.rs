@@ -40,7 +40,9 @@ fn only_replicas_that_the_record_names_count() {
         (&[], &[1, 2, 3], Health::Missing, &[1, 2, 3], &[]),
         (&[], &[], Health::Missing, &[1, 2, 3], &[]),
     ] {
-        let (expected, good, corrupt) = (ids(&[1, 2, 3]), ids(good), ids(corrupt));
+        let expected = ids(&[1, 2, 3]);
+        let good = ids(good);
+        let corrupt = ids(corrupt);
         let view = view(&expected, &good, &corrupt);
         assert_eq!(replica_map.health(&view, 0), health, "{view:?}");
         let judged = judge(&replica_map, view, Storage::Replicated { since_ms: 0 });
@@ -55,7 +57,8 @@ fn a_block_is_missing_when_each_expected_server_has_reported_since_the_write_or_
         reported_ms: None,
         ..holds(server, &[], &[])
     };
-    let (judged, fresh) = (994_999, 995_000);
+    let judged = 994_999;
+    let fresh = 995_000;
     for (third, written_ms, health) in [
         (holds(3, &[], &[]), judged, Health::Missing),
         (holds(3, &[], &[]), fresh, Health::UnderReplicated),
@@ -71,7 +74,9 @@ fn a_block_is_missing_when_each_expected_server_has_reported_since_the_write_or_
     }
     // A reported replica counts at once, good or damaged.
     let replica_map = ReplicaMap::new((1..=3).map(|server| holds(server, &[], &[])).collect());
-    let (expected, good, damaged) = (ids(&[1, 2, 3]), ids(&[1, 2]), ids(&[3]));
+    let expected = ids(&[1, 2, 3]);
+    let good = ids(&[1, 2]);
+    let damaged = ids(&[3]);
     let health = |good, corrupt| replica_map.health(&view(&expected, good, corrupt), fresh);
     assert_eq!(health(&expected, &[]), Health::Healthy);
     assert_eq!(health(&good, &damaged), Health::UnderReplicated);
@@ -81,7 +86,8 @@ fn a_block_is_missing_when_each_expected_server_has_reported_since_the_write_or_
 #[test]
 fn a_block_that_was_placed_on_too_few_servers_is_under_replicated() {
     let replica_map = ReplicaMap::new((1..=3).map(|server| holds(server, &[], &[])).collect());
-    let (two, three) = (ids(&[1, 2]), ids(&[1, 2, 3]));
+    let two = ids(&[1, 2]);
+    let three = ids(&[1, 2, 3]);
     for (good, health) in [(&two, Health::UnderReplicated), (&three, Health::UnderReplicated)] {
         let view = BlockView {
             wanted: 3,
@@ -103,7 +109,8 @@ fn a_replica_that_no_client_has_written_is_not_awaited() {
 
 #[test]
 fn inline_content_needs_no_data_server() {
-    let (replica_map, expected) = (ReplicaMap::new(vec![down(1)]), ids(&[1]));
+    let replica_map = ReplicaMap::new(vec![down(1)]);
+    let expected = ids(&[1]);
     let block = judge(&replica_map, view(&expected, &[], &[]), Storage::Inline);
     assert_eq!((block.health, block.gaps()), (Health::UnderReplicated, vec![]));
 }
@@ -119,13 +126,17 @@ fn only_live_data_servers_count() {
     let run = run(7, 2, 2, &[1, 2]);
     let moved = [(BlockId(8), ids(&[3, 9]))];
     let mut views = replica_map.views(&run, &moved);
-    let (expected, good, corrupt) = (ids(&[1, 2]), ids(&[3]), ids(&[9]));
+    let expected = ids(&[1, 2]);
+    let good = ids(&[3]);
+    let corrupt = ids(&[9]);
     let first = BlockView {
         block: BlockId(7),
         ..view(&expected, &good, &corrupt)
     };
     assert_eq!(views.next(), Some(first));
-    let (expected, good, corrupt) = (ids(&[3, 9]), ids(&[9]), ids(&[3]));
+    let expected = ids(&[3, 9]);
+    let good = ids(&[9]);
+    let corrupt = ids(&[3]);
     let second = BlockView {
         block: BlockId(8),
         ..view(&expected, &good, &corrupt)

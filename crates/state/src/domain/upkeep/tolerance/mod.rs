@@ -359,9 +359,10 @@ impl Tolerance {
             zones: zones.min(site.majority_bears(Level::Zone)),
             hosts: hosts.min(site.majority_bears(Level::Host)),
             // In a `minfs server`, each MetaServer shares its disk with a DataServer.
-            disks: match site.recovers || meta_servers == 0 {
-                true => disks.min(meta_servers),
-                false => disks,
+            disks: if site.recovers || meta_servers == 0 {
+                disks.min(meta_servers)
+            } else {
+                disks
             },
             meta_servers,
             at_risk: zones == 0
@@ -370,10 +371,14 @@ impl Tolerance {
             summary: String::new(),
         };
         found.at_risk |= site.zone_of_majority().is_some();
-        found.at_risk |= match site.has_one_host() {
-            true if site.is_single_server() => files.unreadable > 0 || site.backup != Backup::Elsewhere,
-            true => found.disks == 0,
-            false => found.hosts == 0,
+        found.at_risk |= if site.has_one_host() {
+            if site.is_single_server() {
+                files.unreadable > 0 || site.backup != Backup::Elsewhere
+            } else {
+                found.disks == 0
+            }
+        } else {
+            found.hosts == 0
         };
         found.summary = summary::line(&found, site, files);
         found

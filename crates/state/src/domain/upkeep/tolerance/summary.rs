@@ -71,9 +71,10 @@ fn survives(tolerance: &Tolerance) -> Option<String> {
         .into_iter()
         .filter(|(most, _)| *most > 0);
     let losses = Vec::from_iter(losses.map(|(most, what)| count(most as u64, what)));
-    let limit = match disks > meta_servers {
-        true => format!(" (at most {})", count(meta_servers as u64, "MetaServer")),
-        false => String::new(),
+    let limit = if disks > meta_servers {
+        format!(" (at most {})", count(meta_servers as u64, "MetaServer"))
+    } else {
+        String::new()
     };
     (disks > 0).then(|| format!("Survives the loss of any {}{limit}", losses.join(" or ")))
 }
@@ -192,9 +193,10 @@ fn remedy(
 /// host, names a single MetaServer instead.
 fn majority_at_risk(site: &Site) -> Option<String> {
     if let [only] = &site.voters[..] {
-        let advice = match site.recovers {
-            true => "give the server all its disks, or further ones (--data)",
-            false => "add two with `minfs node add`",
+        let advice = if site.recovers {
+            "give the server all its disks, or further ones (--data)"
+        } else {
+            "add two with `minfs node add`"
         };
         return Some(format!(
             "All files would be lost with the only MetaServer, {} on host {}: {advice}",
@@ -225,7 +227,8 @@ fn majority_at_risk(site: &Site) -> Option<String> {
             .unwrap_or_else(|| format!("run three MetaServers {places}"))
     };
     if site.majority_bears(level) > 0 {
-        let (zone, advice) = (site.zone_of_majority()?, advice("in three zones"));
+        let zone = site.zone_of_majority()?;
+        let advice = advice("in three zones");
         let zone = if zone.is_empty() { "(unnamed)" } else { zone };
         return Some(format!(
             "The MetaServers would have no majority without zone {zone}: {advice}"
@@ -235,15 +238,15 @@ fn majority_at_risk(site: &Site) -> Option<String> {
     let Some(&(voters, name)) = site.voters_by(level).first() else {
         return Some(format!("No MetaServer can take changes: {advice}"));
     };
-    Some(match voters == site.voters.len() {
-        true => format!("All files would be lost with host {name}, which has all MetaServers: {advice}"),
-        false if level == Level::Host => {
-            format!("The MetaServers would have no majority without host {name}: {advice}")
-        }
-        false => format!(
+    Some(if voters == site.voters.len() {
+        format!("All files would be lost with host {name}, which has all MetaServers: {advice}")
+    } else if level == Level::Host {
+        format!("The MetaServers would have no majority without host {name}: {advice}")
+    } else {
+        format!(
             "The MetaServers would have no majority without MetaServer {}: {advice}",
             named(name)
-        ),
+        )
     })
 }
 

@@ -70,9 +70,10 @@ impl World {
             host: format!("h{}", it.place.host),
             zone: format!("z{}", it.place.zone),
             runs: it.runs(),
-            obstacle: match it.draining {
-                true => Some(Obstacle::Drained),
-                false => (it.runs() && !it.takes_blocks).then_some(Obstacle::Full),
+            obstacle: if it.draining {
+                Some(Obstacle::Drained)
+            } else {
+                (it.runs() && !it.takes_blocks).then_some(Obstacle::Full)
             },
         };
         let voter = |(&(host, answers), number): (&(u32, bool), u32)| Voter {
@@ -93,7 +94,8 @@ impl World {
 
     /// Carries out one plan of repairs and drains.
     fn repair(&mut self) {
-        let (map, none) = (ReplicaMap::new(self.servers.clone()), Relocations::new());
+        let map = ReplicaMap::new(self.servers.clone());
+        let none = Relocations::new();
         let settings = FsckSettings {
             policy: Policy::OFF,
             max_copies: 99,
@@ -256,15 +258,14 @@ fn site(disks: &[u32], voters: &[u32], replicas: u32) -> World {
 #[test]
 fn the_line_names_the_loss_and_what_to_do() {
     let three = &[1, 2, 3];
-    let (mut full, mut short, mut zoned) = (
-        site(&[1, 1, 2], three, 2),
-        site(three, three, 3),
-        site(three, three, 2),
-    );
+    let mut full = site(&[1, 1, 2], three, 2);
+    let mut short = site(three, three, 3);
+    let mut zoned = site(three, three, 2);
     full.servers[2].takes_blocks = false;
     short.voters[2].1 = false;
     zoned.servers[2].place.zone = 1;
-    let (mut drained, mut two_in_a_zone) = (full.clone(), site(&[1, 2, 3, 4], three, 4));
+    let mut drained = full.clone();
+    let mut two_in_a_zone = site(&[1, 2, 3, 4], three, 4);
     drained.servers[2].draining = true;
     (
         two_in_a_zone.servers[2].place.zone,

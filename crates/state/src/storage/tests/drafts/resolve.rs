@@ -52,9 +52,10 @@ impl Paths<'_> {
                 let mut lost: BTreeSet<Way> = once.map(|(way, _)| way).collect();
                 lost.retain(|way| get(&self.model.present.tree, way).is_none());
                 let lost: Vec<_> = lost.into_iter().collect();
-                match lost.is_empty() {
-                    true => vec!["a".to_owned()],
-                    false => index.get(&lost).clone(),
+                if lost.is_empty() {
+                    vec!["a".to_owned()]
+                } else {
+                    index.get(&lost).clone()
                 }
             }
             Place::Path(names) => names.iter().map(|name| (*name).to_owned()).collect(),
@@ -235,9 +236,10 @@ impl Paths<'_> {
             Draft::Edit { at, size, replaced } => return self.edit(self.target(&at), size, replaced),
             Draft::DeleteForever { at, recursive } => {
                 let target = self.target(&at);
-                match self.model.is_clear_what_goes_with(&target) {
-                    true => ClientOp::DeleteForever { target, recursive },
-                    false => ClientOp::Delete { target, recursive },
+                if self.model.is_clear_what_goes_with(&target) {
+                    ClientOp::DeleteForever { target, recursive }
+                } else {
+                    ClientOp::Delete { target, recursive }
                 }
             }
             Draft::Require { at, which } => {
@@ -313,7 +315,8 @@ impl Paths<'_> {
 
     fn write(&self, target: Target, size: u64) -> Vec<ClientOp> {
         let plan = plan_of(8, 2, &[1, 2]);
-        let (inode, first) = (self.model.present.next_inode, self.model.present.next_block);
+        let inode = self.model.present.next_inode;
+        let first = self.model.present.next_block;
         let allocate = allocation(target.clone(), size.max(1), Some(plan), true);
         let finalize = ClientOp::Finalize {
             target,

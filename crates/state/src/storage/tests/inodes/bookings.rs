@@ -37,7 +37,8 @@ fn cluster(format: u32) -> (Rig, Vec<Mount>) {
         rig.ok(mkdir(path));
     }
     for (path, Room { bytes, files }) in QUOTAS {
-        let (bytes, files) = (Some(bytes), Some(files));
+        let bytes = Some(bytes);
+        let files = Some(files);
         rig.ok(set_quota(path, bytes, files));
     }
     let mounts = ["/q/a", "/q/inner/b", "/q/inner/c"].map(|path| {
@@ -110,10 +111,8 @@ impl Mount {
             attributes: AttributeChange::default(),
         };
         self.returned(rig, create);
-        let (inode, source) = (
-            rig.handle(&format!("{}{name}", self.path)).inode,
-            Source::Content(CONTENT[..bytes].into()),
-        );
+        let inode = rig.handle(&format!("{}{name}", self.path)).inode;
+        let source = Source::Content(CONTENT[..bytes].into());
         let write = Write {
             ranges: vec![WriteRange {
                 offset: Some(0),
@@ -149,18 +148,16 @@ fn free(rig: &Rig, (path, limit): (&str, Room)) -> (Room, Room) {
 
 #[test]
 fn no_returned_step_is_refused_and_nobody_is_refused_because_of_room_that_is_only_booked() {
-    let (mut queued, mut recalls, mut refusals) = (0, 0, 0);
+    let mut queued = 0;
+    let mut recalls = 0;
+    let mut refusals = 0;
     for seed in 0..12 {
-        let ((mut rig, mut mounts), mut dice, mut stored) = (
-            cluster([WITH_BOOKINGS, WITH_SOFT_RECALLS][seed as usize % 2]),
-            StdRng::seed_from_u64(seed),
-            Vec::new(),
-        );
+        let (mut rig, mut mounts) = cluster([WITH_BOOKINGS, WITH_SOFT_RECALLS][seed as usize % 2]);
+        let mut dice = StdRng::seed_from_u64(seed);
+        let mut stored = Vec::new();
         for n in 0..300 {
-            let (one, bytes) = (
-                dice.random_range(0..mounts.len()),
-                dice.random_range(1..CONTENT.len()),
-            );
+            let one = dice.random_range(0..mounts.len());
+            let bytes = dice.random_range(1..CONTENT.len());
             match dice.random_range(0..10) {
                 0 | 1 => mounts[one].take(&mut rig),
                 2 => mounts[one].give_back(&mut rig),

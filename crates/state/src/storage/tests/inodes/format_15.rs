@@ -10,7 +10,8 @@ use crate::storage::codec;
 use crate::storage::tests::golden::BUMP;
 
 fn raised() -> Rig {
-    let (mut rig, format) = (Rig::new(), WITH_CREATION_TIMES);
+    let mut rig = Rig::new();
+    let format = WITH_CREATION_TIMES;
     rig.ok(UpkeepOp::RaiseFormat { format });
     rig
 }
@@ -60,7 +61,9 @@ fn a_step_is_refused_unless_what_it_expects_holds() {
     for op in [mkdir("/d"), touch("/f"), touch("/g")] {
         rig.ok(op);
     }
-    let (f, g, any) = (rig.handle("/f"), rig.handle("/g"), Expected::default());
+    let f = rig.handle("/f");
+    let g = rig.handle("/g");
+    let any = Expected::default();
     let kind = |is| Expected {
         is_directory: Some(is),
         ..any
@@ -192,7 +195,8 @@ fn a_rename_with_a_whiteout_happens_whole_or_not_at_all() {
 
 #[test]
 fn a_creation_time_begins_with_its_format_and_stays() {
-    let (mut rig, format) = (Rig::new(), WITH_CREATION_TIMES);
+    let mut rig = Rig::new();
+    let format = WITH_CREATION_TIMES;
     let created = |rig: &Rig, raw| find(&rig.storage, raw).unwrap().attributes.created;
     rig.ok(touch("/old"));
     rig.ok(UpkeepOp::RaiseFormat { format });
@@ -237,10 +241,8 @@ fn a_lock_ends_with_the_right_to_take_it() {
             path: path("/kept"),
             right: Right::Write,
         }));
-        let (other, files) = (
-            rig.open_session(),
-            ["/anna/f", "/kept"].map(|raw| rig.handle(raw)),
-        );
+        let other = rig.open_session();
+        let files = ["/anna/f", "/kept"].map(|raw| rig.handle(raw));
         let take = |n: usize| lock_op(&files[n], EXCLUSIVE, LockAction::Take);
         rig.subject = user("anna", vec![]);
         let of_anna = rig.open_session();
@@ -312,7 +314,9 @@ fn the_new_fields_and_commands_do_not_change() {
     };
     assert_eq!(codec::encode_hold(&hold), b"\x10\x01", "{BUMP}");
 
-    let (from, to, attributes) = (target("/a"), target("/b"), AttributeChange::default());
+    let from = target("/a");
+    let to = target("/b");
+    let attributes = AttributeChange::default();
     let expected = Expected {
         is_directory: Some(false),
         inode: Some(InodeId(8)),

@@ -22,7 +22,8 @@ fn leased(mode: Mode) -> (Rig, SessionId) {
 }
 
 fn take(rig: &Rig, path: &str, mode: Mode) -> Op {
-    let (directory, generation) = (rig.handle(path).inode, 0);
+    let directory = rig.handle(path).inode;
+    let generation = 0;
     mount(MountOp::Lease(LeaseOp::Take {
         directory,
         mode,
@@ -33,7 +34,8 @@ fn take(rig: &Rig, path: &str, mode: Mode) -> Op {
 }
 
 fn give_back(rig: &Rig) -> Op {
-    let (directories, keeps_reading) = (vec![rig.handle("/a/b").inode], false);
+    let directories = vec![rig.handle("/a/b").inode];
+    let keeps_reading = false;
     mount(MountOp::Lease(LeaseOp::GiveBack {
         directories,
         keeps_reading,
@@ -101,7 +103,8 @@ fn leased_by(holder: &str, mode: Mode, format: u32) -> (Rig, SessionId) {
     for at in ["/a/b", "/a/b/c", "/a/b/f", "/missing"] {
         rig.ok(grant(at, Right::Administer));
     }
-    let (id, sealed) = ("key".to_owned(), vec![1]);
+    let id = "key".to_owned();
+    let sealed = vec![1];
     rig.ok(of_anna(UserChange::AddKey { id, sealed }));
     rig.subject = user(holder, vec![]);
     let session = rig.open_session();
@@ -131,7 +134,8 @@ fn a_user_loses_a_right_only_while_it_has_no_write_lease_there() {
             ("anna", Mode::Write, WITH_LEASES, false),
         ] {
             let (mut rig, session) = leased_by(holder, mode, format);
-            let (before, waits) = (anna(&rig), is_at_stake && is_in_the_way);
+            let before = anna(&rig);
+            let waits = is_at_stake && is_in_the_way;
             let found = (is_leased(&rig.apply(op.clone())), anna(&rig) == before);
             assert_eq!(found, (waits, waits), "{holder} {mode:?} {format} {op:?}");
             if waits {
@@ -189,7 +193,8 @@ fn a_mount_that_keeps_its_write_lease_does_not_keep_its_right() {
 #[test]
 fn a_reader_gets_no_write_lease_and_recalls_nothing_by_a_change() {
     let (mut rig, _) = leased(Mode::Read);
-    let (user, limits) = ("admin".to_owned(), vec![Limit::ReadOnly]);
+    let user = "admin".to_owned();
+    let limits = vec![Limit::ReadOnly];
     rig.subject = Subject::User(Credential {
         user,
         limits,
@@ -212,15 +217,14 @@ fn returned_steps_take_reserved_inodes_stop_at_a_refusal_and_keep_their_bytes() 
     let Ok(Outcome::Created { inode }) = rig.step(session, reserve.clone()) else {
         panic!("no inodes")
     };
-    let (top, attributes) = (rig.handle("/a/b").inode, AttributeChange::default());
+    let top = rig.handle("/a/b").inode;
+    let attributes = AttributeChange::default();
     let mkdir_in = |directory, name| {
-        let (target, kind) = (
-            Target {
-                directory,
-                ..target(name)
-            },
-            NewKind::Directory,
-        );
+        let target = Target {
+            directory,
+            ..target(name)
+        };
+        let kind = NewKind::Directory;
         Op::from(ClientOp::Create {
             target,
             kind,
@@ -242,7 +246,8 @@ fn returned_steps_take_reserved_inodes_stop_at_a_refusal_and_keep_their_bytes() 
         unreachable!()
     };
     group.returned = (3..7).collect();
-    let (directories, need) = (vec![inode], Need::Read);
+    let directories = vec![inode];
+    let need = Need::Read;
     let ops = [
         Op::Session(group),
         UpkeepOp::RecallLeases { directories, need }.into(),

@@ -59,7 +59,8 @@ impl Model {
 
     /// Changes names, in the state and in the model.
     fn change_names(&mut self, rig: &mut Rig, session: SessionId, kind: u8, from: String, to: String) {
-        let (source, old) = (self.names.get(&from).copied(), self.names.get(&to).copied());
+        let source = self.names.get(&from).copied();
+        let old = self.names.get(&to).copied();
         match (kind, source) {
             (0, None) => {
                 rig.step(session, touch(&from)).unwrap();
@@ -162,7 +163,8 @@ impl Model {
 
     fn compare(&self, rig: &Rig) {
         for (raw, &file) in &self.names {
-            let (handle, expected) = (rig.handle(raw), &self.files[file]);
+            let handle = rig.handle(raw);
+            let expected = &self.files[file];
             assert_eq!(handle.inode, expected.handle.inode, "{raw}");
             assert!(
                 expected.is_shadowed || rig.follow(&handle).unwrap().1 == self.links(file),
@@ -200,7 +202,8 @@ proptest! {
 
     #[test]
     fn names_and_open_files_agree_with_posix(steps in prop::collection::vec((0..18_u8, any::<u8>(), any::<u8>()), 1..120)) {
-        let (mut rig, mut model) = (Rig::new(), Model::default());
+        let mut rig = Rig::new();
+        let mut model = Model::default();
         let session = rig.open_session();
         for op in [mkdir("/d"), mkdir("/q"), quota("/q", 1 << 20)] {
             rig.ok(op);
@@ -231,21 +234,26 @@ proptest! {
     ) {
         let mut rig = Rig::new();
         rig.ok(touch("/a"));
-        let (file, sessions) = (rig.handle("/a"), [rig.open_session(), rig.open_session()]);
+        let file = rig.handle("/a");
+        let sessions = [rig.open_session(), rig.open_session()];
         // For each kind of lock, each of four owners and each byte: 0 is free, 1 shared, 2 exclusive.
         let mut table = [[[0_u8; BYTES]; 4]; 2];
         for (owner, is_flock, mode, a, b) in steps {
-            let (bytes, owners) = (a.min(b)..=a.max(b), &mut table[usize::from(is_flock)]);
-            let (start, end) = (*bytes.start() as u64, *bytes.end() as u64);
+            let bytes = a.min(b)..=a.max(b);
+            let owners = &mut table[usize::from(is_flock)];
+            let start = *bytes.start() as u64;
+            let end = *bytes.end() as u64;
             let lock = Lock { owner: owner as u64 / 2, is_flock, is_exclusive: mode == 2, start, end, pid: owner as u32 };
             let action = if mode == 0 { LockAction::Release } else { LockAction::Take };
             let is_in_the_way = |other: usize| other != owner && owners[other][bytes.clone()].iter().any(|had| had + mode > 2);
             match rig.step(sessions[owner % 2], lock_op(&file, lock, action)).unwrap() {
                 Outcome::LockConflict { session, lock } => {
-                    let (other, had) = (lock.pid as usize, 1 + u8::from(lock.is_exclusive));
+                    let other = lock.pid as usize;
+                    let had = 1 + u8::from(lock.is_exclusive);
                     prop_assert!(is_in_the_way(other) && session == sessions[other % 2]);
                     // The reported range is the whole lock: the adjacent bytes have a different mode.
-                    let (start, end) = (lock.start as usize, lock.end as usize);
+                    let start = lock.start as usize;
+                    let end = lock.end as usize;
                     prop_assert!(owners[other][start..=end].iter().all(|mode| *mode == had));
                     prop_assert!([start.wrapping_sub(1), end + 1].iter().all(|next| owners[other].get(*next) != Some(&had)));
                 }

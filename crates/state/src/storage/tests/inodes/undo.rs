@@ -34,7 +34,8 @@ fn set(raw: &str, name: &str, value: &str) -> Op {
 }
 
 fn configure(raw: &str, access: Option<&str>, object_lock: Option<BucketLock>) -> Op {
-    let (bucket, access) = (target(raw), access.map(Vec::from));
+    let bucket = target(raw);
+    let access = access.map(Vec::from);
     ClientOp::ConfigureBucket {
         bucket,
         access,
@@ -44,7 +45,9 @@ fn configure(raw: &str, access: Option<&str>, object_lock: Option<BucketLock>) -
 }
 
 fn bring(raw: &str, at: Stamp, purpose: Purpose) -> Op {
-    let (from, to, replace) = (target(raw), target(raw), true);
+    let from = target(raw);
+    let to = target(raw);
+    let replace = true;
     ClientOp::Copy {
         from,
         at,
@@ -97,10 +100,8 @@ impl Rig {
     fn versions(&self, key: &str) -> Vec<Option<u64>> {
         let bucket = self.entry("/b");
         let read = |view: &StateView<'_>| {
-            let (mut versions, mut all) = (
-                Versions::of_key(bucket.inode, key, View::of(view, &bucket)?),
-                Vec::new(),
-            );
+            let mut versions = Versions::of_key(bucket.inode, key, View::of(view, &bucket)?);
+            let mut all = Vec::new();
             while let Some(version) = versions.next(view)? {
                 all.push(version.entry().map(|entry| entry.size));
             }

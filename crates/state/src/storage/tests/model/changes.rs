@@ -139,10 +139,10 @@ impl Model {
     }
 
     fn require(&self, target: &Target, version: Stamp) -> Changed {
-        match self.existing(target, true, Right::Read)?.1.since == version {
-            true => Ok((Outcome::Changed, self.present.clone())),
-            false => Err(RefusalKind::FailedPrecondition),
+        if self.existing(target, true, Right::Read)?.1.since != version {
+            return Err(RefusalKind::FailedPrecondition);
         }
+        Ok((Outcome::Changed, self.present.clone()))
     }
 
     fn delete(&self, at: Moment, target: &Target, recursive: bool) -> Changed {

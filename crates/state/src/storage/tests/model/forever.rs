@@ -68,7 +68,8 @@ impl Model {
             .map_or(change, Entry::first);
         let older = past.iter().find(|version| version.until == change);
         let begun = next.map(|next| (next.first(), next.is_directory()));
-        let (next, begun) = (begun, begun.filter(|(since, _)| *since == change));
+        let next = begun;
+        let begun = begun.filter(|(since, _)| *since == change);
         if older.is_none() && begun.is_none() {
             return Err(RefusalKind::NotFound);
         }

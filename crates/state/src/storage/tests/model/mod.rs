@@ -202,9 +202,10 @@ impl Model {
         };
         let asked = asked(&command.op);
         if let Some(first) = self.requests.iter().find(|first| first.id == *id) {
-            let answers = match first.asked == asked {
-                true => first.answers.clone(),
-                false => vec![Err(RefusalKind::InvalidArgument)],
+            let answers = if first.asked == asked {
+                first.answers.clone()
+            } else {
+                vec![Err(RefusalKind::InvalidArgument)]
             };
             return (true, answers);
         }
@@ -282,9 +283,10 @@ impl Model {
         fn kept(node: &Node, above: bool, stamp: Stamp, since: &mut BTreeMap<u64, Stamp>) {
             let Some(folder) = node.folder() else { return };
             let keeps = above || folder.keeps_versions;
-            match keeps {
-                true => drop(since.entry(node.inode).or_insert(stamp)),
-                false => drop(since.remove(&node.inode)),
+            if keeps {
+                drop(since.entry(node.inode).or_insert(stamp));
+            } else {
+                drop(since.remove(&node.inode));
             }
             for child in folder.children.values() {
                 kept(child, keeps, stamp, since);

@@ -92,10 +92,12 @@ impl Model {
         };
         let mut reserved = Vec::new();
         for directory in (0..=above.len()).filter_map(|depth| get(&self.present.tree, &above[..depth])) {
-            let (quota, has) = (quota_of(directory), directory.totals());
-            let is_refused = match staged {
-                true => exceeds(quota, has.plus(self.reserved_in(directory.inode)), growth),
-                false => quota.bytes.is_some_and(|limit| size > limit.max(has.bytes)),
+            let quota = quota_of(directory);
+            let has = directory.totals();
+            let is_refused = if staged {
+                exceeds(quota, has.plus(self.reserved_in(directory.inode)), growth)
+            } else {
+                quota.bytes.is_some_and(|limit| size > limit.max(has.bytes))
             };
             if is_refused {
                 return Err(RefusalKind::FailedPrecondition);
@@ -109,9 +111,10 @@ impl Model {
     pub(super) fn may_end(&self, way: &Way, node: &Node) -> Result<(), RefusalKind> {
         let has_quota = |node: &Node| quota_of(node) != Quota::default();
         let ends_one = has_quota(node) || node.all().iter().any(|(_, below)| has_quota(below));
-        match !ends_one || self.viewer.may(way, Some(Right::Administer)) {
-            true => Ok(()),
-            false => Err(RefusalKind::PermissionDenied),
+        if !ends_one || self.viewer.may(way, Some(Right::Administer)) {
+            Ok(())
+        } else {
+            Err(RefusalKind::PermissionDenied)
         }
     }
 

@@ -145,7 +145,8 @@ impl Model {
         }
         let (_, new) = self.with_copy(at, &lost.node, &way);
         self.check_quotas(&new)?;
-        let (at, complete) = (lost.last, !lost.node.is_directory());
+        let at = lost.last;
+        let complete = !lost.node.is_directory();
         Ok((Outcome::Restored { at, complete }, new))
     }
 

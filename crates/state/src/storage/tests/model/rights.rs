@@ -24,10 +24,12 @@ pub fn caller(number: Option<usize>) -> Caller {
     let Some(number) = number else {
         return "anna".into();
     };
-    let (user, is_limited) = (USERS[number % USERS.len()].0, number >= USERS.len());
-    let limits = match is_limited {
-        true => vec![Limit::Below(path("/a/b"))],
-        false => Vec::new(),
+    let user = USERS[number % USERS.len()].0;
+    let is_limited = number >= USERS.len();
+    let limits = if is_limited {
+        vec![Limit::Below(path("/a/b"))]
+    } else {
+        Vec::new()
     };
     Caller {
         name: "anna".to_owned(),
@@ -185,10 +187,10 @@ impl Model {
 
     /// What belongs to the whole tree.
     pub(super) fn may_administer_root(&self) -> Result<(), RefusalKind> {
-        match self.viewer.may(&Way::new(), Some(Right::Administer)) {
-            true => Ok(()),
-            false => Err(RefusalKind::PermissionDenied),
+        if !self.viewer.may(&Way::new(), Some(Right::Administer)) {
+            return Err(RefusalKind::PermissionDenied);
         }
+        Ok(())
     }
 }
 

@@ -269,9 +269,12 @@ pub fn way_of(
         allows,
     } = demands;
     // What is missing is told only to those who would see it.
-    let failed = |kind, directory: u64, name: Option<&str>| match allows(directory, name, None, None) {
-        true => Err(kind),
-        false => Err(RefusalKind::PermissionDenied),
+    let failed = |kind, directory: u64, name: Option<&str>| {
+        if allows(directory, name, None, None) {
+            Err(kind)
+        } else {
+            Err(RefusalKind::PermissionDenied)
+        }
     };
     let Some(mut way) = way_to(root, target.directory) else {
         return failed(RefusalKind::NotFound, target.directory.0, None);
@@ -316,9 +319,10 @@ pub fn way_of(
                 }
             }
             _ if rest.is_empty() => {
-                return match allows(directory, Some(&name), node, *need) {
-                    true => Ok(way),
-                    false => Err(RefusalKind::PermissionDenied),
+                return if allows(directory, Some(&name), node, *need) {
+                    Ok(way)
+                } else {
+                    Err(RefusalKind::PermissionDenied)
                 };
             }
             Some(Kind::Directory(_)) => {}
@@ -329,8 +333,8 @@ pub fn way_of(
         }
     }
     let node = get(root, &way).unwrap();
-    match allows(node.inode, None, Some(node), *need) {
-        true => Ok(way),
-        false => Err(RefusalKind::PermissionDenied),
+    if !allows(node.inode, None, Some(node), *need) {
+        return Err(RefusalKind::PermissionDenied);
     }
+    Ok(way)
 }

@@ -32,9 +32,10 @@ fn check_plan(plan: Option<&AllocationPlan>) -> Result<&AllocationPlan, RefusalK
     let plan = plan.ok_or(RefusalKind::InvalidArgument)?;
     let distinct: BTreeSet<_> = plan.servers.iter().collect();
     let is_sound = plan.block_size > 0 && plan.replication > 0 && !plan.servers.is_empty();
-    match is_sound && distinct.len() == plan.servers.len() {
-        true => Ok(plan),
-        false => Err(RefusalKind::InvalidArgument),
+    if is_sound && distinct.len() == plan.servers.len() {
+        Ok(plan)
+    } else {
+        Err(RefusalKind::InvalidArgument)
     }
 }
 
@@ -69,7 +70,8 @@ impl Model {
         if let Some(file) = found.as_ref().filter(|_| !staged) {
             let open = self.open_writes_of(file.inode);
             if let Some(same) = open.iter().find(|write| write.size == size) {
-                let (inode, blocks) = (InodeId(file.inode), same.run.clone());
+                let inode = InodeId(file.inode);
+                let blocks = same.run.clone();
                 return Ok((Outcome::Allocated { inode, blocks }, new));
             }
             if open.len() == 8 {
@@ -98,7 +100,8 @@ impl Model {
             reserved,
         };
         new.writes.insert(run.first.0, write);
-        let (inode, blocks) = (InodeId(inode), run);
+        let inode = InodeId(inode);
+        let blocks = run;
         Ok((Outcome::Allocated { inode, blocks }, new))
     }
 
@@ -162,10 +165,12 @@ impl Model {
         let (directory, name) = place.ok_or(RefusalKind::NotFound)?;
         let (last, above) = way.split_last().unwrap();
         let above = get(&self.present.tree, above).unwrap().inode;
-        match (above, last) == (*directory, name) {
-            true => Ok(first),
-            false if !self.may_read(*directory, name) => Err(RefusalKind::NotFound),
-            false => Err(RefusalKind::FailedPrecondition),
+        if (above, last) == (*directory, name) {
+            Ok(first)
+        } else if !self.may_read(*directory, name) {
+            Err(RefusalKind::NotFound)
+        } else {
+            Err(RefusalKind::FailedPrecondition)
         }
     }
 
@@ -192,9 +197,10 @@ impl Model {
         let before = old.map(Node::content).unwrap_or_default();
         let Some(first) = ended else {
             let content = before;
-            return match content.size == size {
-                true => Ok(Written { ended, content }),
-                false => Err(RefusalKind::FailedPrecondition),
+            return if content.size == size {
+                Ok(Written { ended, content })
+            } else {
+                Err(RefusalKind::FailedPrecondition)
             };
         };
         let content = Content {

@@ -27,7 +27,8 @@ fn scattered_writes_keep_the_pieces_few_and_need_no_data_to_move() {
     const STEP: u64 = 40;
     let mut mount = steady(4);
     mount.write(mount.cut("/f", PLACES * STEP)).unwrap();
-    let (mut places, mut bytes) = (Vec::from_iter(0..PLACES), vec![0; (PLACES * STEP) as usize]);
+    let mut places = Vec::from_iter(0..PLACES);
+    let mut bytes = vec![0; (PLACES * STEP) as usize];
     places.shuffle(&mut StdRng::seed_from_u64(1));
     let mut most = 0;
     for some in places.chunks(40) {
@@ -49,7 +50,8 @@ fn scattered_writes_keep_the_pieces_few_and_need_no_data_to_move() {
 fn a_block_is_wide_only_if_a_data_server_can_assemble_it() {
     let mut mount = steady(4 * MIB);
     let mut write = |count: usize, wide| {
-        let (server, assembles) = (ServerId(1), true);
+        let server = ServerId(1);
+        let assembles = true;
         mount
             .apply(
                 UpkeepOp::SetDataServerAssembles {

@@ -15,7 +15,8 @@ fn a_hole_of_any_length_is_one_run() {
     mount.write(mount.cut("/f", 1 << 40)).unwrap();
     assert_eq!(mount.runs(&mount.file("/f")).len(), 1);
     mount.write_at("/f", (1 << 39) + 5, inline(b"x")).unwrap();
-    let (file, tables) = (mount.file("/f"), mount.tables());
+    let file = mount.file("/f");
+    let tables = mount.tables();
     assert_eq!(
         (file.size, mount.runs(&file).len(), tables.extents.len()),
         (1 << 40, 3, 1)
@@ -63,7 +64,8 @@ fn a_small_write_changes_few_records_until_its_block_is_fragmented() {
         vec![(plain(one_more.clone()), FailedPrecondition, why)],
     );
 
-    let (old, whole) = (mount.file("/f"), mount.reserve("/f", 4 * MIB).unwrap());
+    let old = mount.file("/f");
+    let whole = mount.reserve("/f", 4 * MIB).unwrap();
     let mut compaction = Write {
         compacts: true,
         expected: vec![(4 * MIB, old.pieces()[0].first)],
@@ -150,8 +152,10 @@ fn a_write_takes_only_whole_allocations_of_its_file() {
     let mut mount = Mount::new(4);
     mount.apply(touch("/g")).unwrap();
     mount.apply(mkdir("/d")).unwrap();
-    let (own, foreign) = (mount.stage("/f", b"abcde"), mount.stage("/g", b"x"));
-    let (f, g) = (mount.file("/f").inode.0, mount.handle("/g"));
+    let own = mount.stage("/f", b"abcde");
+    let foreign = mount.stage("/g", b"x");
+    let f = mount.file("/f").inode.0;
+    let g = mount.handle("/g");
     let half = Source::Staged {
         first: BlockId(1),
         offset: 0,
@@ -167,7 +171,8 @@ fn a_write_takes_only_whole_allocations_of_its_file() {
     full.plan.as_mut().unwrap().servers.clear();
     let once = "the ranges must have each byte of the allocation at block 1 once: /f";
     let not_open = |block| format!("no staged write of inode {f} begins with block {block}: /f");
-    let (of_other, not_staged) = (not_open(3), not_open(1));
+    let of_other = not_open(3);
+    let not_staged = not_open(1);
     let cases = vec![
         (
             plain(mount.change("/f", [(0, foreign)])),
@@ -209,7 +214,9 @@ fn a_write_takes_only_whole_allocations_of_its_file() {
 fn a_write_needs_the_right_to_write_its_file_and_to_read_what_it_shares() {
     let mut mount = Mount::new(4);
     mount.storage = with_users(&mount.dir.path().join("users"));
-    let (foreign, size, plan) = (mount.handle("/b/f"), 4, mount.plan());
+    let foreign = mount.handle("/b/f");
+    let size = 4;
+    let plan = mount.plan();
     let shared = Source::Shared {
         file: foreign.clone(),
         at: Stamp::PRESENT,
@@ -272,7 +279,8 @@ fn a_write_removes_what_was_computed_from_the_content() {
         EntryKind::File { checksums, .. } => (checksums, file.attributes.extended),
         other => panic!("{other:?}"),
     };
-    let (before, compacts) = (about(mount.file("/f")), true);
+    let before = about(mount.file("/f"));
+    let compacts = true;
     mount
         .write(Write {
             compacts,
@@ -310,7 +318,8 @@ fn the_replicas_of_a_file_are_those_of_its_extents() {
     let mut mount = Mount::new(4);
     let source = mount.stage("/f", b"abcdefgh");
     mount.write_at("/f", 1, source).unwrap();
-    let (target, replicas) = (target("/f"), 3);
+    let target = target("/f");
+    let replicas = 3;
     mount
         .apply(ClientOp::SetReplicas { target, replicas }.into())
         .unwrap();
@@ -352,11 +361,13 @@ fn new_blocks_inherit_the_factor_of_their_file() {
                 "{factors:?}"
             );
         };
-        let (in_place, hole) = (mount.change("/f", [(1, inline(b"x"))]), mount.cut("/f", 40));
+        let in_place = mount.change("/f", [(1, inline(b"x"))]);
+        let hole = mount.cut("/f", 40);
         check(&mut mount, in_place);
         check(&mut mount, hole);
         let staged = mount.stage("/f", b"appended");
-        let (append, cut) = (mount.change("/f", [(40, staged)]), mount.cut("/f", 3));
+        let append = mount.change("/f", [(40, staged)]);
+        let cut = mount.cut("/f", 3);
         check(&mut mount, append);
         check(&mut mount, cut);
         let staged = mount.stage("/f", b"axc");

@@ -13,14 +13,16 @@ fn the_records_of_patched_blocks_do_not_change() {
         .write(mount.change("/f", [(2, inline(b"ab")), (9, inline(b"c"))]))
         .unwrap();
     mount.reserve("/f", 5).unwrap();
-    let (server, assembles) = (ServerId(1), true);
+    let server = ServerId(1);
+    let assembles = true;
     let op = Op::from(UpkeepOp::SetDataServerAssembles {
         server,
         assembles,
         wide: false,
     });
     mount.apply(op.clone()).unwrap();
-    let (tables, key) = (dump(&mount.storage), PATCHED_FROM.to_be_bytes().to_vec());
+    let tables = dump(&mount.storage);
+    let key = PATCHED_FROM.to_be_bytes().to_vec();
     // 1 gaps, 2 lengths, 3 stored, 4 stored_offsets
     let extents = joined(&[
         b"\x0a\x02\x02\x05",

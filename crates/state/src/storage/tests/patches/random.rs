@@ -53,7 +53,8 @@ fn a_range() -> impl Strategy<Value = (Option<usize>, Bytes)> {
 }
 
 fn a_step() -> impl Strategy<Value = Step> {
-    let (file, size) = (|| select(&FILES[..]), || prop::option::weighted(0.2, 0..40_usize));
+    let file = || select(&FILES[..]);
+    let size = || prop::option::weighted(0.2, 0..40_usize);
     let write = (
         size(),
         prop::collection::vec(a_range(), 0..4),
@@ -112,9 +113,12 @@ impl Model {
                     .filter(|_| !self.snapshots.is_empty())
                     .map(|index| index.get(&self.snapshots));
                 let (at, files) = snapshot.map_or((Stamp::PRESENT, &self.files), |(at, files)| (*at, files));
-                let (target, inode) = (target(other), self.file_at(other, at).inode);
+                let target = target(other);
+                let inode = self.file_at(other, at).inode;
                 let [start, end] = [first, first + count].map(|block| files[other].len().min(block * BLOCK));
-                let (file, offset, length) = (Handle { target, inode }, start as u64, (end - start) as u64);
+                let file = Handle { target, inode };
+                let offset = start as u64;
+                let length = (end - start) as u64;
                 (
                     Source::Shared {
                         file,
@@ -129,12 +133,14 @@ impl Model {
     }
 
     fn write(&mut self, raw: &'static str, mut write: Write, ranges: &[(Option<usize>, Bytes)]) {
-        let (mut expected, old) = (self.files[raw].clone(), self.mount.file(raw));
+        let mut expected = self.files[raw].clone();
+        let old = self.mount.file(raw);
         expected.resize(write.truncate.unwrap_or(old.size) as usize, 0);
         // Whether the shared bytes would be whole blocks, if all blocks had one size.
         let mut is_aligned = true;
         for (offset, bytes) in ranges {
-            let ((source, mut new), start) = (self.source(raw, bytes), offset.unwrap_or(expected.len()));
+            let (source, mut new) = self.source(raw, bytes);
+            let start = offset.unwrap_or(expected.len());
             match source {
                 Source::Zeros(_) => new.truncate(expected.len().saturating_sub(start)),
                 Source::Shared { .. } => {
@@ -153,7 +159,9 @@ impl Model {
         expected.resize(expected.len().max(write.extend_to as usize), 0);
         match self.mount.write(write) {
             Ok(outcome) => {
-                let (since, size, replaced) = (self.mount.file(raw).since, expected.len() as u64, old.since);
+                let since = self.mount.file(raw).since;
+                let size = expected.len() as u64;
+                let replaced = old.since;
                 assert_eq!(
                     outcome,
                     Outcome::Written {
@@ -184,7 +192,8 @@ impl Model {
     }
 
     fn play(&mut self, raw: &'static str, step: &Step) {
-        let (had, mount) = (self.files[raw].clone(), &mut self.mount);
+        let had = self.files[raw].clone();
+        let mount = &mut self.mount;
         match *step {
             Step::Write {
                 truncate,
@@ -192,7 +201,8 @@ impl Model {
                 extend_to,
                 amends,
             } => {
-                let (truncate, extend_to) = (truncate.map(|size| size as u64), extend_to as u64);
+                let truncate = truncate.map(|size| size as u64);
+                let extend_to = extend_to as u64;
                 let write = Write {
                     truncate,
                     extend_to,
@@ -213,7 +223,8 @@ impl Model {
                     .unwrap();
             }
             Step::Put(size, block_size) => {
-                let (bytes, size) = (self.new_bytes(size), size as u64);
+                let bytes = self.new_bytes(size);
+                let size = size as u64;
                 let (inode, first) = allocated(self.mount.apply(stage(raw, size, block_size, &[1, 2])));
                 self.mount.store(first, &bytes);
                 self.mount

@@ -61,7 +61,8 @@ fn work_with(count: usize) -> [u64; 4] {
 
 #[test]
 fn a_hundred_times_the_versions_take_at_most_twice_the_work() {
-    let (young, old) = (work_with(20), work_with(2000));
+    let young = work_with(20);
+    let old = work_with(2000);
     assert!(
         young.iter().zip(old).all(|(young, old)| old <= 2 * young),
         "{young:?}, then {old:?}"

@@ -127,9 +127,12 @@ impl World {
     fn retention_of(&self, version: &Protected) -> Option<(RetentionMode, i64, i64)> {
         version
             .retention
-            .map(|(mode, date, led)| match version.ends_with_length {
-                true => (mode, date.min(self.date_ms + led - self.led_ms), led),
-                false => (mode, date, led),
+            .map(|(mode, date, led)| {
+                if version.ends_with_length {
+                    (mode, date.min(self.date_ms + led - self.led_ms), led)
+                } else {
+                    (mode, date, led)
+                }
             })
             .filter(|(_, date, led)| *date > self.date_ms || *led > self.led_ms)
     }
@@ -178,10 +181,8 @@ impl World {
 
     /// What S3 asks about a version.
     fn of_version(&mut self, (key, id): (String, String)) -> Op {
-        let (bypass_governance, mode) = (
-            self.random.random_bool(0.3),
-            self.pick(&[RetentionMode::Governance, RetentionMode::Compliance]),
-        );
+        let bypass_governance = self.random.random_bool(0.3);
+        let mode = self.pick(&[RetentionMode::Governance, RetentionMode::Compliance]);
         let until = self.date_ms + self.pick(&[1000, DAY_MS, 3 * DAY_MS]);
         let change = VersionChange {
             bypass_governance,
@@ -201,7 +202,8 @@ impl World {
                 ..change
             },
             _ => {
-                let (bucket, expired) = (target("/b"), self.random.random_bool(0.3));
+                let bucket = target("/b");
+                let expired = self.random.random_bool(0.3);
                 return ClientOp::DeleteVersion {
                     bucket,
                     key,
@@ -268,8 +270,11 @@ impl World {
     }
 
     fn next_op(&mut self) -> Option<Op> {
-        let (raw, other, key) = (self.pick(&PATHS), self.pick(&PATHS), self.pick(&KEYS));
-        let (recursive, size) = (self.random.random_bool(0.7), self.random.random_range(1..=8));
+        let raw = self.pick(&PATHS);
+        let other = self.pick(&PATHS);
+        let key = self.pick(&KEYS);
+        let recursive = self.random.random_bool(0.7);
+        let size = self.random.random_range(1..=8);
         let versions = Vec::from_iter(self.versions().into_keys());
         Some(match self.random.random_range(0..30) {
             0..=4 => of_size(&self.bucket.file_for(key), size),
@@ -386,7 +391,8 @@ impl World {
             return;
         }
         let Some(op) = self.next_op() else { return };
-        let (before, last) = (self.versions(), counters(&self.bucket.storage).last_stamp);
+        let before = self.versions();
+        let last = counters(&self.bucket.storage).last_stamp;
         let command = Command {
             tenure: Some(self.tenure),
             max_file_size: op.decides_size().then_some(1 << 44),
@@ -446,7 +452,8 @@ impl World {
 #[test]
 fn no_sequence_of_operations_loses_a_locked_version() {
     let seeds = std::env::var("MINFS_LOCK_SEEDS").map_or(6, |count| count.parse().unwrap());
-    let (mut refused, mut released) = (0, 0);
+    let mut refused = 0;
+    let mut released = 0;
     for seed in 0..seeds {
         println!("seed {seed}");
         let mut world = World::new(seed);
@@ -519,12 +526,10 @@ fn the_encoding_of_locks_does_not_change() {
         (golden, entry)
     );
 
-    let (plain, lock) = (
-        Directory::new(InodeId(3), "d", 150),
-        BucketLock {
-            default: Some((RetentionMode::Governance, Period::Years(7))),
-        },
-    );
+    let plain = Directory::new(InodeId(3), "d", 150);
+    let lock = BucketLock {
+        default: Some((RetentionMode::Governance, Period::Years(7))),
+    };
     let locked = Directory {
         object_lock: Some(lock),
         locked_until: end,
@@ -544,7 +549,8 @@ fn the_encoding_of_locks_does_not_change() {
         (golden, locked)
     );
 
-    let (plain, read) = (counters(&World::new(0).bucket.storage), Tenure { term: 2, ms: 3 });
+    let plain = counters(&World::new(0).bucket.storage);
+    let read = Tenure { term: 2, ms: 3 };
     let [plain, ticking] =
         [None, Some(LockClock { ms: 1, read })].map(|lock_clock| Counters { lock_clock, ..plain });
     // 25 lock_clock { 1 ms, 2 term, 3 led_ms }

@@ -25,7 +25,8 @@ enum Step {
 }
 
 fn a_step() -> impl Strategy<Value = Step> {
-    let (key, directory) = (|| select(&KEYS[..]), || select(&["a", "a/b"][..]));
+    let key = || select(&KEYS[..]);
+    let directory = || select(&["a", "a/b"][..]);
     prop_oneof![
         8 => (key(), 0..9_usize).prop_map(|(key, size)| Step::Put(key, size)),
         2 => directory().prop_map(Step::MakeDirectory),
@@ -91,7 +92,8 @@ impl Model {
                 drop(bucket.apply(chmod(&bucket.file_of(key), 0o600)))
             }
             Step::Rename(from, to) if from != to && is_file(bucket, from) => {
-                let (file, size) = (bucket.file_for(to), self.present(from));
+                let file = bucket.file_for(to);
+                let size = self.present(from);
                 let id = bucket.apply(rename(&bucket.file_of(from), &file, Replace::Yes));
                 self.add(from, id.clone(), None);
                 self.add(to, id, size);
@@ -120,12 +122,11 @@ impl Model {
                 ));
                 self.is_suspended = !is_on;
             }
-            Step::Snapshot => drop(
-                bucket.apply(match std::mem::replace(&mut self.has_snapshot, true) {
-                    false => snapshot_of("s", Stamp::PRESENT),
-                    true => group(true, [delete_snapshot("s"), snapshot_of("s", Stamp::PRESENT)]),
-                }),
-            ),
+            Step::Snapshot => drop(bucket.apply(if std::mem::replace(&mut self.has_snapshot, true) {
+                group(true, [delete_snapshot("s"), snapshot_of("s", Stamp::PRESENT)])
+            } else {
+                snapshot_of("s", Stamp::PRESENT)
+            })),
             Step::Expire => bucket.expire_all(),
             _ => {}
         }
@@ -177,7 +178,8 @@ proptest! {
 
     #[test]
     fn random_changes_leave_the_versions_that_s3_promises(steps in prop::collection::vec(a_step(), 1..50), empties: bool, seeks: bool) {
-        let (mut bucket, mut model) = (Bucket::enabled(), Model::default());
+        let mut bucket = Bucket::enabled();
+        let mut model = Model::default();
         if seeks {
             bucket.apply(UpkeepOp::RaiseFormat { format: crate::domain::formats::WITH_STEADY_WRITES }.into());
         }

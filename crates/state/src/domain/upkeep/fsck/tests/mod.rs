@@ -62,7 +62,8 @@ fn plan_with(
     runs: Vec<UsedRun>,
     moved: &[(u64, &[u32])],
 ) -> FsckPlan {
-    let (replica_map, none) = (ReplicaMap::new(servers), Relocations::new());
+    let replica_map = ReplicaMap::new(servers);
+    let none = Relocations::new();
     let mut fsck = Fsck::new(&replica_map, &none, settings);
     let slice = RunSlice {
         parts: runs.into_iter().map(whole).collect(),

@@ -78,7 +78,8 @@ fn cluster() -> impl Strategy<Value = Cluster> {
             let mut moved = BTreeMap::new();
             for (block, (from, to)) in moves {
                 let mut servers = expected_of(block, &BTreeMap::new());
-                let (from, to) = (from as u32 + 1, to as u32 + 1);
+                let from = from as u32 + 1;
+                let to = to as u32 + 1;
                 if servers.contains(&from) && !servers.contains(&to) {
                     servers
                         .iter_mut()
@@ -89,7 +90,8 @@ fn cluster() -> impl Strategy<Value = Cluster> {
             }
             let servers = states.iter().enumerate().map(|(at, state)| {
                 let server = at as u32 + 1;
-                let (mut good, mut corrupt) = (Vec::new(), Vec::new());
+                let mut good = Vec::new();
+                let mut corrupt = Vec::new();
                 for block in 1..80u64 {
                     let expected = expected_of(block, &moved).contains(&server);
                     match replicas[at * 80 + block as usize].unwrap_or(u8::from(expected)) {
@@ -173,9 +175,12 @@ impl Cluster {
 
     fn holders(&self, block: BlockId, good: bool) -> BTreeSet<ServerId> {
         let alive = self.servers.iter().filter(|reported| reported.alive);
-        let list = |reported: &&ReportedServer| match good {
-            true => reported.blocks.contains(block.0),
-            false => reported.corrupt.contains(block.0),
+        let list = |reported: &&ReportedServer| {
+            if good {
+                reported.blocks.contains(block.0)
+            } else {
+                reported.corrupt.contains(block.0)
+            }
         };
         alive.filter(list).map(|reported| reported.server).collect()
     }
@@ -232,7 +237,8 @@ proptest! {
         }
         for (block, at_ms) in cluster.written() {
             counts.blocks += 1;
-            let (expected, good) = (cluster.expected(block), cluster.holders(block, true));
+            let expected = cluster.expected(block);
+            let good = cluster.holders(block, true);
             let corrupt = cluster.holders(block, false);
             let removed = removed.remove(&block).unwrap_or_default();
             let moved = moved.remove(&block).unwrap_or_default();
@@ -241,7 +247,8 @@ proptest! {
                 let reported = cluster.reported(*server);
                 reported.alive && !good.contains(server) && !corrupt.contains(server) && at_ms > 995_000 - 1
             }).count();
-            let (wanted, found) = (cluster.wanted(block), expected.intersection(&good).count() + unreported);
+            let wanted = cluster.wanted(block);
+            let found = expected.intersection(&good).count() + unreported;
             match good.len() {
                 0 if unreported == 0 => counts.unrepairable += 1,
                 _ if found < wanted => counts.under_replicated += 1,
@@ -258,10 +265,11 @@ proptest! {
             let unplaced = wanted - expected.len();
             let drained = |server: &ServerId| cluster.reported(*server).draining;
             let stays = !expected.iter().any(drained);
-            let surplus: BTreeSet<_> = match unplaced == 0 && stays && expected.is_subset(&good) {
-                true => all.difference(&expected).copied().collect(),
-                false => BTreeSet::new(),
-            };
+            let surplus: BTreeSet<_> = if unplaced == 0 && stays && expected.is_subset(&good) {
+all.difference(&expected).copied().collect()
+} else {
+BTreeSet::new()
+};
             prop_assert_eq!(&removed, &surplus);
             let left = good.difference(&removed).count();
             prop_assert!(left >= wanted.min(good.len()));

@@ -239,7 +239,8 @@ fn a_garbage_record_in_several_slices_is_released_as_a_whole() {
         (&[], &[(6, &[2])], false),
     ];
     for (reported, moved, released) in parts {
-        let (replica_map, mut leader) = (replica_map(reported), Leader::new());
+        let replica_map = replica_map(reported);
+        let mut leader = Leader::new();
         let mut gc = leader.begin(&replica_map, now());
         for (blocks, next) in [
             (5..7, Some(BlockId(7))),
@@ -262,7 +263,8 @@ fn a_garbage_record_in_several_slices_is_released_as_a_whole() {
         assert_eq!((plan.counts.garbage_runs, plan.counts.garbage_blocks), (1, 6));
     }
     // A record whose beginning was not in this pass.
-    let (replica_map, mut leader) = (replica_map(&[]), Leader::new());
+    let replica_map = replica_map(&[]);
+    let mut leader = Leader::new();
     let mut gc = leader.begin(&replica_map, now());
     gc.check(&NamedSlice {
         named: vec![entry(8..11, &[])],
@@ -343,21 +345,20 @@ fn orphans_beyond_a_share_are_held_back() {
         let plan = leader.pass(now, &servers, named);
         let counted = plan.held_back.len() as u64;
         assert_eq!(plan.counts.held_back, counted);
-        match held_back {
-            true => {
-                assert_eq!((plan.orphans.len(), counted), (0, orphans), "{orphans} of {all}");
-                assert_eq!(plan.unrecorded[&ServerId(1)].held_back, orphans);
-                assert_eq!(
-                    plan.unrecorded[&ServerId(2)].held_back,
-                    1,
-                    "block 1 is held back on every DataServer"
-                );
-            }
-            false => assert_eq!(
+        if held_back {
+            assert_eq!((plan.orphans.len(), counted), (0, orphans), "{orphans} of {all}");
+            assert_eq!(plan.unrecorded[&ServerId(1)].held_back, orphans);
+            assert_eq!(
+                plan.unrecorded[&ServerId(2)].held_back,
+                1,
+                "block 1 is held back on every DataServer"
+            );
+        } else {
+            assert_eq!(
                 (plan.orphans.len() as u64, counted),
                 (orphans, 0),
                 "{orphans} of {all}"
-            ),
+            );
         }
     }
 }

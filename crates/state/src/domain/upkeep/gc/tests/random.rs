@@ -38,7 +38,8 @@ proptest! {
 
         let settings = GcSettings { orphan_grace: Duration::ZERO, mass_delete_share: 1.0, ..SETTINGS };
         let replica_map = ReplicaMap::new(servers.clone());
-        let (mut orphans, allowed) = (KnownOrphans::default(), BTreeSet::new());
+        let mut orphans = KnownOrphans::default();
+        let allowed = BTreeSet::new();
         let mut plan = GcPlan::default();
         // The grace time is 0, so orphans of the first pass become garbage in the second.
         for _ in 0..2 {
