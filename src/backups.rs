@@ -25,10 +25,10 @@ use crate::domain::upkeep::tolerance;
 use minfs_state::background;
 
 /// The minimum and maximum delay before a failed backup is retried.
-const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));
+const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(5));
 
 /// The minimum and maximum interval between checks for changes in the backup location.
-const CHECK: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+const CHECK: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(1));
 
 /// The timeout for asking this node for its cluster id and Raft term.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);

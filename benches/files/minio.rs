@@ -41,7 +41,7 @@ const COST: &str = "servers' CPU time: s per GiB from 1 MiB on, else ms per requ
 /// Each object is read so often in a round.
 const READS: usize = 3;
 /// Limit for the start.
-const START: Duration = Duration::from_secs(60);
+const START: Duration = Duration::from_mins(1);
 
 /// A server. It ends with this value.
 struct Server {

@@ -17,7 +17,7 @@ use super::support::wait::until;
 /// The servers use a second port, for gRPC.
 const GRPC_OFFSET: u16 = 3000;
 /// Limit for the start.
-const START: Duration = Duration::from_secs(60);
+const START: Duration = Duration::from_mins(1);
 
 /// Running servers. They end with this value, also when a start fails.
 pub struct Seaweed {

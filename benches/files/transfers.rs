@@ -103,7 +103,7 @@ impl System {
                 let blocks = files.client().locate(to).await.unwrap().blocks;
                 until(
                     "each block has three replicas",
-                    Duration::from_secs(600),
+                    Duration::from_mins(10),
                     async || {
                         let replicas = data.replicas();
                         let is_complete =

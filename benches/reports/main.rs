@@ -42,7 +42,7 @@ const BLOCKS_A_FILE: u64 = 100_000;
 const WRITE_PAUSE: Duration = Duration::from_millis(100);
 
 /// No step of the bench takes longer.
-const PATIENCE: Duration = Duration::from_secs(600);
+const PATIENCE: Duration = Duration::from_mins(10);
 
 fn main() {
     // `cargo test --all-targets` also runs this program, but must not start a measurement.

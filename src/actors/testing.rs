@@ -240,7 +240,7 @@ pub fn planner(state: &TestState, at_least: u32) -> AllocationPlanner {
     let settings = DataServersSettings {
         erasure_rate: 1 << 20,
         heartbeat_timeout: Duration::from_secs(15),
-        permanent_down_threshold: Duration::from_secs(60),
+        permanent_down_threshold: Duration::from_mins(1),
         block_size: 4 << 20,
         replicas: Replicas { wanted: 3, at_least },
         max_concurrent_repairs: 1,
@@ -278,7 +278,7 @@ pub fn heartbeat(n: u32, blocks: Vec<u64>) -> HeartbeatReceived {
         blocks: blocks.into(),
         free_space: 1 << 40,
         total_capacity: 1 << 41,
-        deadline: Instant::now() + Duration::from_secs(60),
+        deadline: Instant::now() + Duration::from_mins(1),
         addr_is_derived: false,
         is_probed: false,
         of_this_cluster: true,

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// After this time the newer call is tried again: the server may have been replaced.
-const REMEMBERED: Duration = Duration::from_secs(60);
+const REMEMBERED: Duration = Duration::from_mins(1);
 
 /// The addresses of the servers that recently answered a newer call with `UNIMPLEMENTED`. Clones share this set.
 #[derive(Clone, Debug, Default)]

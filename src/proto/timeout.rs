@@ -34,8 +34,8 @@ mod tests {
             headers.insert("grpc-timeout", text.parse().unwrap());
             grpc_timeout(&headers)
         };
-        assert_eq!(timeout("99999999H"), Some(Duration::from_secs(99_999_999 * 3600)));
-        assert_eq!(timeout("2M"), Some(Duration::from_secs(120)));
+        assert_eq!(timeout("99999999H"), Some(Duration::from_hours(99999999)));
+        assert_eq!(timeout("2M"), Some(Duration::from_mins(2)));
         assert_eq!(timeout("3S"), Some(Duration::from_secs(3)));
         assert_eq!(timeout("250m"), Some(Duration::from_millis(250)));
         assert_eq!(timeout("7u"), Some(Duration::from_micros(7)));

@@ -103,7 +103,7 @@ impl Site {
             .unwrap();
         let foreign = Authority::create(&dir.join("foreign"))
             .unwrap()
-            .issue(&user("admin"), &[], Duration::from_secs(3600))
+            .issue(&user("admin"), &[], Duration::from_hours(1))
             .unwrap();
         let of = |own: &Path| {
             fs::copy(dir.join("security/ca.pem"), own.join("ca.pem")).unwrap();

@@ -156,7 +156,7 @@ async fn revoked_certificates_are_refused_everywhere_and_servers_get_new_ones() 
     data.alive(&admin, 2).await;
     assert_eq!(answers(&bob).await, of_users);
     admin.create("/without them", FileType::Directory).await.unwrap();
-    let year = Duration::from_secs(365 * 24 * 3600);
+    let year = Duration::from_hours(365 * 24);
     for identity in &identities {
         authority.issue(identity, &[], year).unwrap();
     }

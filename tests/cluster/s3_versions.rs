@@ -86,7 +86,7 @@ async fn lifecycle_rules_count_from_when_a_version_was_stored_or_replaced() {
     let servers = cluster.servers();
     let client = cluster.any_client().await;
     let local = tempfile::NamedTempFile::new().unwrap();
-    let long_ago = SystemTime::now() - Duration::from_secs(100 * 24 * 3600);
+    let long_ago = SystemTime::now() - Duration::from_hours(100 * 24);
     File::open(&local).unwrap().set_modified(long_ago).unwrap();
     done(&servers, &["mkdir", "/rules"]);
     put(&servers, local.path(), "/rules/old-mtime");

@@ -142,7 +142,7 @@ async fn an_open_cluster_is_secured_under_load_and_no_request_fails() {
         role: Role::MetaServer,
         name: cluster.node(0).name.clone(),
     };
-    let two_years = Duration::from_secs(2 * 365 * 24 * 3600);
+    let two_years = Duration::from_hours(730 * 24);
     authority.issue(&identity, &[], two_years).unwrap();
     eventually("the next connection gets the new certificate", async || {
         let other = cluster.client(0).await;

@@ -225,7 +225,7 @@ fn an_interrupted_get_leaves_no_file() {
         let child = command(&server.addr, &["get", "/f", directory.path().to_str().unwrap()])
             .spawn()
             .unwrap();
-        let deadline = Instant::now() + Duration::from_secs(60);
+        let deadline = Instant::now() + Duration::from_mins(1);
         while names() == 1 {
             assert!(Instant::now() < deadline, "no temporary file");
             std::thread::sleep(Duration::from_millis(5));

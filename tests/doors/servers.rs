@@ -23,7 +23,7 @@ use crate::support::cluster::Port;
 use crate::support::http;
 use crate::support::wait::until;
 
-pub const EVENTUALLY: Duration = Duration::from_secs(60);
+pub const EVENTUALLY: Duration = Duration::from_mins(1);
 
 /// The block size of the servers that tests share.
 pub const BLOCK: usize = 64 << 10;

@@ -48,7 +48,7 @@ use crate::support::requests::{self, block_ids};
 const DEADLINE: Duration = Duration::from_secs(2);
 
 /// After the last fault, every call must end within this time.
-const LAST_CALLS: Duration = Duration::from_secs(60);
+const LAST_CALLS: Duration = Duration::from_mins(1);
 
 /// How long the clients use one shared directory.
 const SLICE: Duration = Duration::from_secs(4);

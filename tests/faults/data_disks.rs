@@ -42,7 +42,7 @@ const LARGE: usize = 3 << 20;
 /// How many files a writer keeps. It compares an older one, and deletes it.
 const KEPT: usize = 50;
 /// The limit for each wait. Only a failing test waits that long.
-const PATIENCE: Duration = Duration::from_secs(60);
+const PATIENCE: Duration = Duration::from_mins(1);
 /// A put that waits for a DataServer that hangs needs 10 s or more. The rest is for a busy machine.
 const PUT_BESIDE_HANG: Duration = Duration::from_secs(8);
 /// No file has blocks with such numbers.
@@ -347,7 +347,7 @@ impl Site {
                 kill_process(process, Signal::CONT).unwrap();
             }
             Fault::DiskHangs => {
-                self.machines[n].slow_flushes(Duration::from_secs(3600));
+                self.machines[n].slow_flushes(Duration::from_hours(1));
                 self.puts_do_not_wait().await;
                 if thorough {
                     self.failed(n, "hangs", thorough).await;

@@ -52,7 +52,7 @@ const AT_ONCE: usize = 32;
 const ORDINARY: Duration = Duration::from_secs(if cfg!(debug_assertions) { 60 } else { 10 });
 
 /// The servers must end all burdens within this time. An answer may wait for at most 20 s.
-const RID_WITHIN: Duration = Duration::from_secs(60);
+const RID_WITHIN: Duration = Duration::from_mins(1);
 
 /// The limit for the growth of a node's log, in bytes. Clients must not be able to fill the disk with log lines.
 const MOST_LOG: usize = 256 << 10;

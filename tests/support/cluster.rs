@@ -316,7 +316,7 @@ impl Cluster {
             .map(|node| (Who::MetaServer, node.name.as_str()));
         for (role, name) in nodes.chain([(Who::User, "admin")]).chain(others.iter().copied()) {
             let name = name.to_owned();
-            let year = Duration::from_secs(365 * 24 * 3600);
+            let year = Duration::from_hours(365 * 24);
             // boto3 connects to a gateway, and checks that the certificate names the host.
             let hosts = match role {
                 Who::Gateway => vec!["127.0.0.1".to_owned()],

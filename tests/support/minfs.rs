@@ -10,7 +10,7 @@ use super::cluster::Cluster;
 use super::process::program;
 
 /// The time limit for one command.
-const PATIENCE: Duration = Duration::from_secs(120);
+const PATIENCE: Duration = Duration::from_mins(2);
 
 /// Builds a `minfs` command with these servers and arguments. The command does not inherit MinFS settings from the
 /// test's environment.

@@ -16,7 +16,7 @@ use super::process::{Running, Signal};
 pub const KEY: [&str; 2] = ["anna", "a-secret-of-anna"];
 
 /// The timeout of one S3 request. It is long because a benchmark transfers 64 large objects at once on one disk.
-const TIMEOUT: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_mins(10);
 
 /// Returns an S3 client for `bucket` that signs its requests with [`KEY`].
 pub fn client(endpoint: &str, bucket: &str) -> AmazonS3 {

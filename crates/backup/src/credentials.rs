@@ -13,7 +13,7 @@ use crate::aws::{self, EXPIRATION, KEY, SECRET, TOKEN, Values};
 use crate::blocking;
 
 /// Credentials without an expiry time are reloaded after this time, because another program may update their file.
-const UNKNOWN_END: Duration = Duration::from_secs(300);
+const UNKNOWN_END: Duration = Duration::from_mins(5);
 
 /// The minimum time between two reloads. Without it, a wrong clock would start a `credential_process` for each request.
 const SHORTEST: Duration = Duration::from_secs(1);

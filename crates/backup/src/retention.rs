@@ -14,7 +14,7 @@ use minfs_proto::cluster_id::without_epoch;
 use crate::manifest::{Manifest, time_of};
 
 /// If the interval of the schedule is unknown, every gap between backups of up to this length is trusted.
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const DAY: Duration = Duration::from_hours(24);
 
 /// The retention rules. A backup is kept if any rule keeps it, and the newest backup is always kept. Days, weeks and
 /// months are in UTC, and only those that contain a backup are counted.
@@ -194,7 +194,7 @@ mod tests {
         // Make two backups a day, until Tuesday, March 11.
         let all: Vec<_> = (0..140).map(|n| whole(12 * n)).collect();
         let none = Keep::default();
-        let within = Duration::from_secs(26 * 3600);
+        let within = Duration::from_hours(26);
         for (keep, expected) in [
             (none, "0311T12"),
             (Keep { last: 2, ..none }, "0311T00 0311T12"),
@@ -216,8 +216,8 @@ mod tests {
 
     #[test]
     fn one_wrong_clock_makes_no_backup_outdated_and_ends_no_prune() {
-        let within = Duration::from_secs(30 * 3600);
-        let every = Duration::from_secs(6 * 3600);
+        let within = Duration::from_hours(30);
+        let every = Duration::from_hours(6);
         for every in [None, Some(every)] {
             let keep = Keep {
                 within,

@@ -30,7 +30,7 @@ pub(crate) const RETRY: RetryConfig = RetryConfig {
         base: 3.0,
     },
     max_retries: 2000,
-    retry_timeout: Duration::from_secs(300),
+    retry_timeout: Duration::from_mins(5),
 };
 
 /// The S3 errors after which a request must be signed again. The library does not retry them, and its own retries reuse

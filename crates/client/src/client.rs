@@ -420,7 +420,7 @@ impl Client {
             return;
         };
         let mut logged = self.inner.denials.lock().unwrap_or_else(PoisonError::into_inner);
-        logged.retain(|(time, _)| time.elapsed() < Duration::from_secs(60));
+        logged.retain(|(time, _)| time.elapsed() < Duration::from_mins(1));
         if logged.len() < DENIALS_PER_MINUTE && logged.iter().all(|(_, known)| known != why) {
             log::warn!("the servers refuse: {why}");
             logged.push((Instant::now(), why.clone()));

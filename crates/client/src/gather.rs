@@ -356,7 +356,7 @@ mod tests {
         assert_eq!(called.recv().await.unwrap(), [13]);
         let second = server.ask(2, 1).await;
         server.permits.add_permits(9);
-        let limit = Duration::from_secs(60);
+        let limit = Duration::from_mins(1);
         for lost in [first, second] {
             assert_eq!(tokio::time::timeout(limit, lost).await.unwrap().unwrap(), None);
         }

@@ -32,7 +32,7 @@ pub const INTERVAL: Duration = Duration::from_millis(250);
 pub const SILENCE: Duration = Duration::from_millis(750);
 /// How long the detector keeps checking a hanging DataServer. By the end of this time, the leader has stopped placing
 /// blocks on it.
-const WATCHED: Duration = Duration::from_secs(60);
+const WATCHED: Duration = Duration::from_mins(1);
 /// The maximum number of DataServers whose state is remembered.
 const MAX_SERVERS: usize = 4096;
 

@@ -193,7 +193,7 @@ pub struct ClusterKeys {
 }
 
 /// The default time for which a person's long-lived keys and links stay valid after that person's last single sign-on.
-pub const KEYS_LAST: Duration = Duration::from_secs(30 * 24 * 3600);
+pub const KEYS_LAST: Duration = Duration::from_hours(30 * 24);
 
 /// How long a key is cached, and so how long it may still work after its deletion. The user's rights are still checked
 /// on every request.

@@ -14,7 +14,7 @@ const PAUSE: u32 = 9;
 /// duration, up to [`LONGEST_REST`].
 const COSTLY: Duration = Duration::from_secs(1);
 const LONG_PAUSE: u32 = 300;
-const LONGEST_REST: Duration = Duration::from_secs(3600);
+const LONGEST_REST: Duration = Duration::from_hours(1);
 
 /// How long a page waits for a running check before it uses the previous result.
 const PATIENCE: Duration = Duration::from_secs(1);

@@ -29,7 +29,7 @@ const MAX_CHANGES: usize = 64;
 const MAX_REMEMBERED: usize = 1000;
 
 /// How long a one-time sign-in link is valid.
-const LINK_LIFETIME: Duration = Duration::from_secs(3600);
+const LINK_LIFETIME: Duration = Duration::from_hours(1);
 
 /// The settings of a console.
 #[derive(Clone, Debug)]

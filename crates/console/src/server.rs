@@ -18,9 +18,9 @@ use crate::visit::{Peer, Request};
 const CONNECTIONS: usize = 512;
 
 const LIMITS: http1::Limits = http1::Limits {
-    headers: Duration::from_secs(60),
+    headers: Duration::from_mins(1),
     // This limit is long because the restore of a large folder sends no response until it is done.
-    silence: Duration::from_secs(900),
+    silence: Duration::from_mins(15),
     linger: Some(Duration::from_secs(10)),
     keep_alive: true,
 };

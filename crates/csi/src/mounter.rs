@@ -263,7 +263,7 @@ mod tests {
                 sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(60), wait).await.unwrap();
+        tokio::time::timeout(Duration::from_mins(1), wait).await.unwrap();
     }
 
     #[tokio::test]

@@ -74,11 +74,11 @@ fn durations() {
     let rows = [
         (
             "7d|7D|7 days|7Days|1w|1W|1 Week|168H",
-            Duration::from_secs(7 * 86_400),
+            Duration::from_hours(7 * 24),
         ),
         (
             "90m|1h30m|1h 30m|1H30MIN|1.5h|5400S| 90 minutes ",
-            Duration::from_secs(5400),
+            Duration::from_mins(90),
         ),
         ("500ms|500MS|0.5s", Duration::from_millis(500)),
         ("1month|1 Month", Duration::from_secs(2_630_016)),

@@ -88,7 +88,7 @@ pub enum LoggingError {
 }
 
 /// The minimum time between two lines of one [`LogThrottle`].
-const THROTTLE_INTERVAL: Duration = Duration::from_secs(60);
+const THROTTLE_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Limits a repeated log message to one line per minute.
 #[derive(Debug, Default)]

@@ -13,7 +13,7 @@ const SLOW: Duration = Duration::from_millis(100);
 const IN_A_ROW: u32 = 3;
 
 /// The minimum time between two warnings.
-const INTERVAL: Duration = Duration::from_secs(600);
+const INTERVAL: Duration = Duration::from_mins(10);
 
 /// Detects a slow disk. It stores the number of consecutive slow flushes and the time of the last warning.
 #[derive(Debug, Default)]

@@ -18,7 +18,7 @@ pub const GIB: u64 = 1 << 30;
 pub const TIB: u64 = 1 << 40;
 
 /// The longest duration that `parse_duration` accepts. Adding it to the current time never overflows.
-const MAX_DURATION: Duration = Duration::from_secs(366 * 24 * 3600);
+const MAX_DURATION: Duration = Duration::from_hours(366 * 24);
 
 /// Parses a duration such as `500ms`, `1s` or `2m`, from 1 ms to a year.
 ///

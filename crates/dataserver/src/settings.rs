@@ -164,7 +164,7 @@ impl Settings {
             heartbeat_interval: Duration::from_secs(5),
             rescan_interval: Duration::from_secs(30),
             scrub_rate: 8 << 20,
-            scrub_interval: Duration::from_secs(24 * 3600),
+            scrub_interval: Duration::from_hours(24),
             reserved_space: None,
             max_copies: 4,
             max_writes: 256,

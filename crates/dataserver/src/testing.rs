@@ -36,7 +36,7 @@ use minfs_proto::v1::file_system_server::{FileSystem, FileSystemServer};
 use crate::block_store::{BlockStore, CHUNK, Checksums};
 
 /// The maximum time that a test waits for a condition. Only a failing test waits that long.
-pub const EVENTUALLY: Duration = Duration::from_secs(60);
+pub const EVENTUALLY: Duration = Duration::from_mins(1);
 
 /// Calls `fact` until it returns a value.
 pub async fn until<T>(what: &str, mut fact: impl AsyncFnMut() -> Option<T>) -> T {

@@ -239,7 +239,7 @@ mod tests {
     #[test]
     fn a_link_leads_to_a_whole_minute_and_stays_while_it_is_in_use() {
         let mut links = Links::default();
-        let minute = Duration::from_secs(60);
+        let minute = Duration::from_mins(1);
         assert_eq!(links.time("1m-ago", minute, 659_999), 540_000);
         assert_eq!(links.time("1m-ago", minute, 660_000), 540_000);
         assert_eq!(links.time("60s-ago", minute, 660_000), 600_000);

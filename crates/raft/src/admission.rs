@@ -53,7 +53,7 @@ const STREAMS: [&str; 3] = [
 const MAX_STREAMS: usize = 64;
 
 /// The longest time of a unary call, whatever timeout the peer sets.
-const MAX_CALL_TIME: Duration = Duration::from_secs(60);
+const MAX_CALL_TIME: Duration = Duration::from_mins(1);
 
 /// Memory for large messages, in bytes.
 const LARGE_MESSAGES: usize = 4 * MAX_MESSAGE_BYTES;

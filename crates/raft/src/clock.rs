@@ -18,7 +18,7 @@ use tonic::metadata::MetadataMap;
 use super::types::NodeId;
 
 /// A reading that is older than this is ignored, because its node may have left the cluster.
-const MAX_AGE: Duration = Duration::from_secs(60);
+const MAX_AGE: Duration = Duration::from_mins(1);
 
 /// A reading that agrees with the peer's last one is reported only after this time. Each linearizable read can cause a
 /// heartbeat, and must not also cause a message to the timekeeper.

@@ -10,7 +10,7 @@ use ring::hmac;
 use minfs_client::keys::AccessKey;
 
 /// The longest lifetime that S3 accepts for a presigned URL.
-pub const MAX_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
+pub const MAX_LIFETIME: Duration = Duration::from_hours(7 * 24);
 
 pub(crate) const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')

@@ -29,10 +29,10 @@ const KEYS: &SignatureAlgorithm = &PKCS_ECDSA_P256_SHA256;
 const CA_KEY: &str = "ca.key";
 
 /// How long the CA's certificate is valid.
-pub(crate) const CA_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+pub(crate) const CA_VALIDITY: Duration = Duration::from_hours(3650 * 24);
 
 /// Certificates are backdated by this much, so that a machine whose clock is behind accepts them.
-const CLOCK_DIFFERENCE: Duration = Duration::from_secs(3600);
+const CLOCK_DIFFERENCE: Duration = Duration::from_hours(1);
 
 /// The permissions of files that only their owner may read. `PUBLIC_MODE` is for files that everybody may read.
 const SECRET_MODE: u32 = 0o600;

@@ -23,7 +23,7 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A renewal is overdue during the last sixth of a certificate's lifetime or its last 14 days, whichever is shorter.
 /// certbot renews earlier, when a third is left.
-const OVERDUE: (u32, Duration) = (6, Duration::from_secs(14 * 24 * 3600));
+const OVERDUE: (u32, Duration) = (6, Duration::from_hours(14 * 24));
 
 /// A certificate with its key, which is read again when the files change.
 #[derive(Debug)]

@@ -45,7 +45,7 @@ pub use self::names::valid_user_name;
 use self::provider::Provider;
 
 /// For how long a link that a person has made in the console can outlive her session.
-pub const LINKS_LAST: Duration = Duration::from_secs(30 * 24 * 3600);
+pub const LINKS_LAST: Duration = Duration::from_hours(30 * 24);
 
 /// How long a gateway waits for the cluster to take its rules, before it reports a problem and tries again later.
 const STORED_WITHIN: Duration = Duration::from_secs(3);

@@ -23,11 +23,11 @@ use crate::{Refusal, Result};
 
 /// How long the provider's signing keys are cached. They are then fetched again, so that a key that the provider has
 /// withdrawn stops being accepted.
-const FRESH: Duration = Duration::from_secs(300);
+const FRESH: Duration = Duration::from_mins(5);
 
 /// The minimum time between two fetches caused by an unknown key id. `AFTER_FAILURE` is the minimum time after a failed
 /// fetch.
-const FOR_UNKNOWN_KEY: Duration = Duration::from_secs(60);
+const FOR_UNKNOWN_KEY: Duration = Duration::from_mins(1);
 const AFTER_FAILURE: Duration = Duration::from_secs(3);
 
 /// How long a sign-in waits for fresh keys if the cached keys can verify its token. The fetch then continues in the

@@ -78,7 +78,7 @@ fn fixture(last: u64) -> Fixture {
     let peers = Rc::<FakePeers>::default();
     let (stop, stopped) = mpsc::channel(1);
     let auditor = AuditorActor::new(
-        Duration::from_secs(3600),
+        Duration::from_hours(1),
         storage.reader(),
         Status((1..=3).map(member).collect()).start().recipient(),
         peers.clone(),

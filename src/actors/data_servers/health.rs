@@ -119,7 +119,7 @@ mod tests {
 
     const TIMEOUTS: HealthTimeouts = HealthTimeouts {
         heartbeat_timeout: Duration::from_secs(15),
-        permanent_down_threshold: Duration::from_secs(60),
+        permanent_down_threshold: Duration::from_mins(1),
     };
     const MS: Duration = Duration::from_millis(1);
 

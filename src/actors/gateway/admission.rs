@@ -236,7 +236,7 @@ mod tests {
     #[actix::test]
     async fn admission_answers_when_the_service_does_not() {
         let tenth = Duration::from_millis(100);
-        let hour = Duration::from_secs(3600);
+        let hour = Duration::from_hours(1);
         for (timeout, asked) in [(tenth, None), (tenth, Some("1H")), (hour, Some("100m"))] {
             let deadline = std::cell::Cell::new(None::<Deadline>);
             let silent = tower::service_fn(|request: Request<Body>| {

@@ -359,7 +359,7 @@ mod tests {
                 let end = end.clone();
                 let (begins, begun) = tokio::sync::oneshot::channel();
                 running.push(actix::spawn(async move {
-                    let call = Call::of_tenant(Tenant::of(user), Duration::from_secs(60));
+                    let call = Call::of_tenant(Tenant::of(user), Duration::from_mins(1));
                     let scan = scanner.scan_large(&call, move |_| {
                         begins.send(()).unwrap();
                         end.wait();

@@ -40,7 +40,7 @@ const REGULARLY: Duration = Duration::from_secs(10);
 
 /// For this long after its start, a node stops if it learns that it runs on the old data directory of a MetaServer that
 /// has moved.
-const JUST_STARTED: Duration = Duration::from_secs(60);
+const JUST_STARTED: Duration = Duration::from_mins(1);
 
 /// How long a node with a new address watches its former address before it starts. The node may be a clone, and the
 /// MetaServer that was cloned may be starting there at the same time.

@@ -55,7 +55,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The minimum time between two identical log messages.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// How long a leader that is being removed from the cluster may take to transfer its leadership.
 const HAND_OVER_WITHIN: Duration = Duration::from_secs(3);

@@ -83,7 +83,7 @@ pub const MAX_HASHES: u32 = 4096;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The longest time limit that a request may have.
-const MAX_TIMEOUT: Duration = Duration::from_secs(60);
+const MAX_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// When a peer announces a new address, this node probes the old address for at most this long. A machine that is
 /// switched off never answers, and the announcing peer waits only half a second.

@@ -279,7 +279,7 @@ mod tests {
                 op: create("/f"),
                 request_id: None,
                 caller: caller.into(),
-                deadline: crate::now() + Duration::from_secs(3600),
+                deadline: crate::now() + Duration::from_hours(1),
                 forwarded: false,
             });
             queue.push(proposal);

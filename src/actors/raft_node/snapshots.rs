@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn the_first_snapshot_of_a_process_needs_no_interval_and_low_space_needs_no_threshold() {
-        let interval = Duration::from_secs(120);
+        let interval = Duration::from_mins(2);
         let policy = SnapshotPolicy {
             interval,
             threshold: 100,

@@ -511,12 +511,12 @@ mod tests {
             &cancel,
         )
         .unwrap();
-        fsck.ended = Some((Instant::now(), Duration::from_secs(60)));
+        fsck.ended = Some((Instant::now(), Duration::from_mins(1)));
         assert!(!fsck.is_due_for(&reports, Duration::ZERO));
         reports.servers[0].alive = false;
         assert!(fsck.is_due_for(&reports, Duration::ZERO));
         // Even after a very long pass, the next pass waits for at most a minute.
-        let minute = Duration::from_secs(60);
+        let minute = Duration::from_mins(1);
         fsck.ended = Instant::now().checked_sub(minute).map(|at| (at, minute));
         assert!(fsck.has_rested(Duration::ZERO));
     }

@@ -40,7 +40,7 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_mi
 
 /// The longest interval at which the leader records its served time in the state. A failover loses at most this much
 /// served time, so the history is kept that much longer.
-const MAX_RECORD_INTERVAL: Duration = Duration::from_secs(600);
+const MAX_RECORD_INTERVAL: Duration = Duration::from_mins(10);
 
 /// The history may use up to `1 / PARTS_OF_STATE` of the space that is available for the state. Above that, its oldest
 /// entries expire early.

@@ -22,7 +22,7 @@ const SILENCE_WHEN_WANTED: Duration = Duration::from_secs(10);
 
 /// A session that has been silent for this long is ended in any case. This is also the longest time that a forward is
 /// kept for a session that has not acknowledged it.
-const SILENCE: Duration = Duration::from_secs(10 * 60);
+const SILENCE: Duration = Duration::from_mins(10);
 
 /// The maximum number of sessions that one command ends.
 const ENDED_AT_ONCE: usize = 256;
@@ -190,7 +190,7 @@ mod tests {
     #[test]
     fn forwards_wait_for_each_session_until_it_ends_or_they_are_overdue() {
         let mut state = SessionsState::default();
-        let minute = Duration::from_secs(60);
+        let minute = Duration::from_mins(1);
         let sessions = [session(1, false), session(2, false), session(3, true)];
         assert_eq!(state.plan(&[], Stamp(9)), (vec![], Stamp(9)));
         assert_eq!(state.plan(&sessions, Stamp(9)), (vec![SessionId(3)], Stamp(0)));

@@ -46,7 +46,7 @@ use crate::raft_node::messages::{LeadershipChanged, Propose};
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The pauses before the blocks that could not be sealed are tried again.
-const BACKOFF: Backoff = Backoff::new(INTERVAL.saturating_mul(2), Duration::from_secs(60));
+const BACKOFF: Backoff = Backoff::new(INTERVAL.saturating_mul(2), Duration::from_mins(1));
 
 /// After each step the sealer pauses for this many times as long as the step took. So it adapts to slow disks, and
 /// leaves most of their time to clients.

@@ -20,7 +20,7 @@ use crate::support::s3_gateway::{self, Gateway, KEY};
 use crate::support::wait::until;
 
 /// How long one read or write may take, with all its retries.
-const PATIENCE: Duration = Duration::from_secs(60);
+const PATIENCE: Duration = Duration::from_mins(1);
 
 /// The key of the objects with SSE-C, in Base64.
 const CUSTOMER_KEY: &str = "MDEyMzQ1Njc4OTAxMjM0NTY3ODkwMTIzNDU2Nzg5MDE=";

@@ -20,7 +20,7 @@ use crate::support::s3_gateway::Gateway;
 use crate::support::small_disk::SmallDisk;
 
 /// The time limit for one program. It is long because the machine may be busy.
-const LIMIT: Duration = Duration::from_secs(300);
+const LIMIT: Duration = Duration::from_mins(5);
 
 /// `None`: this machine cannot mount.
 async fn site(setup: Setup, data_servers: usize) -> Option<Site> {
@@ -197,7 +197,7 @@ async fn a_full_metaserver_gives_enospc_and_loses_no_closed_file() {
 async fn suites() {
     let mut site = site(Setup::default(), 4).await.expect("the suites need FUSE");
     // Each program that a suite runs has a limit of its own.
-    let limit = Duration::from_secs(24 * 3600);
+    let limit = Duration::from_hours(24);
     site.run(&mut site.python("suites.py"), limit).await;
 }
 

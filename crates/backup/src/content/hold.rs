@@ -13,7 +13,7 @@ use super::lease::Process;
 use crate::{Error, Result, time_of};
 
 /// How often a running backup renews the snapshot that protects its blocks.
-const RENEWAL: Duration = Duration::from_secs(10 * 60);
+const RENEWAL: Duration = Duration::from_mins(10);
 
 /// How long a snapshot stays valid after its last renewal, in milliseconds.
 const LASTS_MS: u64 = 3_600_000;

@@ -27,9 +27,9 @@ use crate::place::Store;
 use crate::{BackupLocation, Error, Result};
 
 /// How often a lease is renewed.
-const RENEWAL: Duration = Duration::from_secs(60);
-const VALID: Duration = Duration::from_secs(10 * 60);
-const STALE: Duration = Duration::from_secs(20 * 60);
+const RENEWAL: Duration = Duration::from_mins(1);
+const VALID: Duration = Duration::from_mins(10);
+const STALE: Duration = Duration::from_mins(20);
 
 const LEASES: &str = "leases";
 

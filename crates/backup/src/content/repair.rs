@@ -52,7 +52,7 @@ use super::{Job, Report};
 use crate::{BackupLocation, Error, Manifest, Result};
 
 /// The wait for the DataServers to report the restored blocks: (timeout, polling interval).
-const REPORTS: (Duration, Duration) = (Duration::from_secs(120), Duration::from_millis(100));
+const REPORTS: (Duration, Duration) = (Duration::from_mins(2), Duration::from_millis(100));
 
 /// How long to wait for DataServers to register with a cluster that was just restored.
 const FIRST_REPORT: Duration = Duration::from_secs(20);

@@ -20,7 +20,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// Two delays for a changed file that a mount may still be writing. `watch` waits for the first delay before it asks
 /// whether the file is closed, because a mount needs a second to report an open file. After the second delay, `watch`
 /// prints the file even if it is still open.
-const QUIET: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(600));
+const QUIET: (Duration, Duration) = (Duration::from_secs(2), Duration::from_mins(10));
 
 /// The maximum number of changed files that `watch` holds back until a mount has closed them. Changes of further files
 /// are printed immediately.

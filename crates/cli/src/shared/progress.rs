@@ -220,7 +220,7 @@ pub(crate) mod tests {
 
     #[test]
     fn the_remaining_time_follows_from_the_average_rate() {
-        let minute = Duration::from_secs(60);
+        let minute = Duration::from_mins(1);
         assert_eq!(time_left(minute, 0, 40 << 20), None);
         assert_eq!(time_left(minute, 4 << 20, 40 << 20), Some(9 * minute));
         assert_eq!(time_left(minute, 40 << 20, 40 << 20), Some(Duration::ZERO));

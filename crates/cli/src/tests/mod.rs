@@ -135,7 +135,7 @@ fn the_command_line_has_priority_over_the_environment() {
     assert!(Arguments::try_parse_from(["minfs", "--timeout", "0s", "ls"]).is_err());
     assert_eq!(
         parse(&["--timeout", "2m", "ls"]).connection.timeout,
-        Some(Duration::from_secs(120))
+        Some(Duration::from_mins(2))
     );
 }
 

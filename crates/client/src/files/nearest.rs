@@ -24,7 +24,7 @@ use crate::hangs::{self, HangDetector};
 const PATIENCE: Duration = Duration::from_millis(500);
 
 /// How long the zones and response times of DataServers are cached.
-const FRESH: Duration = Duration::from_secs(60);
+const FRESH: Duration = Duration::from_mins(1);
 
 /// The allowance for measurement noise. A DataServer counts as more distant than the fastest DataServer only if its
 /// response time exceeds twice the best time plus this allowance.

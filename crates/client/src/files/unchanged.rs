@@ -13,7 +13,7 @@ use super::local_path::time_of;
 
 /// A file that was changed within this time is read twice. Linux flushes a mapped page after about 30 s, and the next
 /// write to that page then updates the file's times again.
-const RECENT: Duration = Duration::from_secs(60);
+const RECENT: Duration = Duration::from_mins(1);
 
 /// A reader for a regular file that returns an error instead of end-of-file if the file changed while it was read.
 pub(super) struct Unchanged {

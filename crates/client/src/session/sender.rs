@@ -41,7 +41,7 @@ const WITHOUT_DATA_SERVERS: (Duration, Duration) = (Duration::from_secs(2), Dura
 
 /// How long a session waits for an expired token to be replaced. The servers end a silent session after this time
 /// anyway.
-const RENEWED_WITHIN: Duration = Duration::from_secs(10 * 60);
+const RENEWED_WITHIN: Duration = Duration::from_mins(10);
 
 /// The longest time that the client needs to notice a new token in its token file.
 const REREAD_WITHIN: Duration = Duration::from_secs(1);

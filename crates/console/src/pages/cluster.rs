@@ -25,7 +25,7 @@ use crate::visit::Visit;
 const PATIENCE: Duration = Duration::from_secs(3);
 
 /// The minimum intervals between two checks: (of the files, of the DataServers' certificates).
-const CHECKS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+const CHECKS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(1));
 
 /// The maximum number of unhealthy files that the page names.
 const PROBLEMS: u32 = 5;

@@ -18,7 +18,7 @@ use crate::response::{self, Response};
 use crate::visit::Visit;
 
 /// An upload fails if the browser sends nothing for this long.
-const STALL: Duration = Duration::from_secs(120);
+const STALL: Duration = Duration::from_mins(2);
 
 /// Prepares an upload: either creates a folder, or tests whether a large file would be accepted. The test is needed
 /// because a browser sends the whole file before it reads an error.

@@ -72,7 +72,7 @@ impl Layout {
     /// next process counts those blocks as stored.
     pub fn flush_folders(&self) -> io::Result<()> {
         // There can be 65,536 directories. The kernel itself writes a changed one back after about 30 s.
-        const WRITTEN_BACK: Duration = Duration::from_secs(600);
+        const WRITTEN_BACK: Duration = Duration::from_mins(10);
         for outer in entries(&self.blocks)? {
             for folder in entries(&outer?.path())? {
                 let folder = folder?;

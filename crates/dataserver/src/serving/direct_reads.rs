@@ -34,7 +34,7 @@ use crate::block_store::{BlockReader, WHOLE, read_cached};
 use crate::status::blocking;
 
 /// How long this server keeps an idle connection open. Clients close idle connections sooner.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE: Duration = Duration::from_mins(1);
 
 /// The offset of the data in the buffer that is passed to TLS. rustls copies the data to the start of another buffer.
 /// On some AMD processors, that copy is slow if source and destination have nearly the same offset within a page (glibc

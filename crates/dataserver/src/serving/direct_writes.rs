@@ -27,7 +27,7 @@ use crate::access::shares::Party;
 use crate::block_store::Buffer;
 
 /// How long this server keeps an idle connection open. Clients close idle connections sooner.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE: Duration = Duration::from_mins(1);
 
 /// The interval between the progress messages that are sent to the client.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);

@@ -90,7 +90,7 @@ async fn they_can_be_read_over_tls() {
     let authority = Authority::create(dir.path()).unwrap();
     let security = |role, name: &str| {
         let name = name.to_owned();
-        let valid = Duration::from_secs(3600);
+        let valid = Duration::from_hours(1);
         let dir = authority.issue(&Identity { role, name }, &[], valid).unwrap();
         Security {
             tls: Mode::Optional,

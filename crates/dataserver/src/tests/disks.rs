@@ -97,7 +97,7 @@ async fn only_a_destination_that_hangs_and_is_not_needed_is_left_out() {
 #[tokio::test]
 async fn after_skipping_one_destination_a_write_does_not_wait_for_the_next_that_hangs() {
     let meta = MetaServer::start();
-    let own = Node::with(&meta, |it| it.stall_timeout = Duration::from_secs(3600)).await;
+    let own = Node::with(&meta, |it| it.stall_timeout = Duration::from_hours(1)).await;
     let good = Node::start(&meta).await;
     // These listeners accept connections and never answer.
     let silent = [(); 3].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());

@@ -66,7 +66,7 @@ fn settings(dir: &Path, meta: &MetaServer) -> Settings {
     Settings {
         reserved_space: Some(0),
         // Only changes trigger heartbeats, unless a test changes this.
-        heartbeat_interval: Duration::from_secs(600),
+        heartbeat_interval: Duration::from_mins(10),
         scrub_rate: 0,
         ..Settings::new(dir, vec![meta.addr.clone()])
     }

@@ -59,7 +59,7 @@ mod tests {
         assert_eq!(delays(), [0, 0, 0]);
         pace.small_requests.note();
         assert_eq!(delays(), [0, 1, 2]);
-        tokio::time::advance(Duration::from_secs(60)).await;
+        tokio::time::advance(Duration::from_mins(1)).await;
         pace.small_requests.note();
         assert_eq!(delays(), [0, 1, 2]);
     }

@@ -26,7 +26,7 @@ use crate::transfers::pipeline::BATCH;
 
 /// A DataServer is named to the operator while this many of its answers have failed within [`REMEMBERED`].
 const NAMED_FROM: usize = 3;
-const REMEMBERED: Duration = Duration::from_secs(3600);
+const REMEMBERED: Duration = Duration::from_hours(1);
 
 /// The maximum number of scrubbed blocks that wait for their comparison.
 pub(crate) const MAX_WAITING: usize = 1 << 16;

@@ -236,7 +236,7 @@ mod tests {
         let mut passes = position.subscribe();
         let began = Instant::now();
         tokio::select! {
-            () = run(store.clone(), 2 * MIN_BLOCK_BYTES as u64, Duration::from_secs(3600), position, mpsc::channel(1).0) => unreachable!(),
+            () = run(store.clone(), 2 * MIN_BLOCK_BYTES as u64, Duration::from_hours(1), position, mpsc::channel(1).0) => unreachable!(),
             ended = passes.changed() => ended.unwrap(),
         }
         assert_eq!((passes.borrow().last, passes.borrow().checked), (0, 200));

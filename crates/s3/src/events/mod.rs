@@ -69,7 +69,7 @@ use crate::store::session::Session;
 const ASK_EVERY: Duration = Duration::from_secs(3);
 
 /// How often the gateway checks that the rules of all buckets name targets that accept those buckets.
-const CHECK_EVERY: Duration = Duration::from_secs(60);
+const CHECK_EVERY: Duration = Duration::from_mins(1);
 
 /// How long a stopping gateway tries to store how far it has delivered events (its cursors), and to release the
 /// sender's file lock.

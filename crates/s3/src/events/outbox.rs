@@ -43,7 +43,7 @@ const RETRIES: (Duration, Duration, Duration) = (
 
 /// The limits for storing refused events beside the cursor: (how long an event must have been refused, maximum total
 /// bytes). Storing such an event lets the cursor move past it. Otherwise each restart would repeat all later events.
-const PARKED: (Duration, usize) = (Duration::from_secs(60), 32 << 10);
+const PARKED: (Duration, usize) = (Duration::from_mins(1), 32 << 10);
 
 /// A newly refused event is logged only while fewer than this many refused events wait.
 const MAX_LOGGED: usize = 1000;

@@ -15,7 +15,7 @@ const MAX_WINDOW: usize = 16;
 
 /// The minimum and maximum time after which a request is overdue. Within these bounds, that time is twice the last
 /// response time. A request is cancelled when it has run for twice the overdue time.
-const PATIENCE: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(300));
+const PATIENCE: (Duration, Duration) = (Duration::from_secs(30), Duration::from_mins(5));
 
 /// The number of concurrent requests (the window) grows when the receiver answers within this time, and shrinks when an
 /// answer takes more than twice as long.
@@ -32,7 +32,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from
 const REFUSALS: (u32, Duration) = (16, Duration::from_millis(20));
 
 /// The longest `Retry-After` that is obeyed.
-const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
+const MAX_RETRY_AFTER: Duration = Duration::from_hours(1);
 
 /// The reason why an event could not be delivered to its webhook.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -32,10 +32,10 @@ use crate::store::session::Session;
 use crate::store::settings::Versioning;
 
 /// The intervals at which the cursor is stored: (while events are being sent, while the sender is idle).
-const STORE_EVERY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
+const STORE_EVERY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(10));
 
 /// An event that the receiver has refused for this long is dropped if its bucket is gone.
-const GIVE_UP_AFTER: Duration = Duration::from_secs(600);
+const GIVE_UP_AFTER: Duration = Duration::from_mins(10);
 
 /// The pause after each batch of changes, which lets further changes accumulate into the next batch.
 const GATHER: Duration = Duration::from_millis(50);
@@ -49,7 +49,7 @@ const TICK: Duration = Duration::from_millis(250);
 const QUIET: Duration = Duration::from_millis(5500);
 
 /// The longest time for which an event is held back because its file is still open for writing.
-const QUIET_IF_OPEN: Duration = Duration::from_secs(600);
+const QUIET_IF_OPEN: Duration = Duration::from_mins(10);
 
 /// The maximum number of changed paths in one batch.
 const MAX_PATHS: usize = 2000;

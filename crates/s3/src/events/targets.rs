@@ -23,7 +23,7 @@ use crate::events::pace::DeliveryFailure;
 use crate::store::clock::now_ms;
 
 /// The default timeout of the HTTP client. Each request sets its own, shorter timeout.
-const LONGEST_REQUEST: Duration = Duration::from_secs(3600);
+const LONGEST_REQUEST: Duration = Duration::from_hours(1);
 
 /// The maximum number of unusable webhook names that the gateway reports. A name is unusable if a bucket's rule refers
 /// to it, but the webhooks file does not allow it for that bucket.

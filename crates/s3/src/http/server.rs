@@ -35,9 +35,9 @@ use crate::http::sts;
 use crate::http::unread::close_if_unread;
 
 const LIMITS: http1::Limits = http1::Limits {
-    headers: Duration::from_secs(60),
+    headers: Duration::from_mins(1),
     // This limit must leave room for a response that takes 30 s to begin.
-    silence: Duration::from_secs(120),
+    silence: Duration::from_mins(2),
     linger: Some(Duration::from_secs(30)),
     keep_alive: true,
 };

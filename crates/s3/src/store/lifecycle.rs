@@ -26,7 +26,7 @@ use crate::store::settings::{BucketSettings, Versioning};
 use crate::store::{buckets, delete, uploads};
 
 /// How often the rules are applied.
-const INTERVAL: Duration = Duration::from_secs(3600);
+const INTERVAL: Duration = Duration::from_hours(1);
 
 /// An incomplete multipart upload is removed after this many days, unless a lifecycle rule sets another limit.
 const UPLOAD_DAYS: u32 = 7;

@@ -8,7 +8,7 @@ use ring::digest::{SHA256, digest};
 use super::*;
 use crate::certificates::{CERTIFICATE, KEY};
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const DAY: Duration = Duration::from_hours(24);
 
 fn own_authority(secret: u8) -> String {
     let authority = OwnAuthority::new(&Secrets::new(vec![secret; 32]).unwrap()).unwrap();

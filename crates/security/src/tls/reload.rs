@@ -74,7 +74,7 @@ impl Shared {
                 }
                 // The files may be half replaced. They are read again before the next connection.
                 Err(error) => current.warn(
-                    Duration::from_secs(60),
+                    Duration::from_mins(1),
                     &format!("the certificates are not renewed: {error}"),
                 ),
             }

@@ -16,7 +16,7 @@ use crate::domain::command::{ClientOp, Op, UpkeepOp};
 const MAX_BYTES: usize = 64 << 20;
 
 /// The journal stops when no follower has been heard of for this long.
-const KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
+const KEPT_FOR: Duration = Duration::from_hours(24);
 
 /// The changes of one transaction. Each is a table number, the length of a key, the hash of the old record or 0, and the
 /// key. The table 0 marks the end of a log entry, whose index stands in place of the hash.

@@ -51,7 +51,7 @@ pub const MIN_COPY_BYTES: u64 = 256 << 10;
 
 /// After this time a copy counts as failed. To finish all copies of one answer in time, a DataServer must copy 4.3
 /// MiB/s, or 17 small blocks per second.
-pub const COPY_TIMEOUT: Duration = Duration::from_secs(60);
+pub const COPY_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The timeout for repairing a shard with a `Deliver` order, after which the shard is ordered again. It is short,
 /// because the block lacks redundancy meanwhile. A conversion gets the longer [`COPY_TIMEOUT`], because a DataServer

@@ -34,7 +34,7 @@ const PATIENCE: Duration = Duration::from_secs(3);
 
 /// The first attempt at a rewrite counts as failed after this time, plus the time needed to transfer the file at
 /// [`MIN_RATE`] bytes per second. Each further attempt gets four times as long.
-const TIMEOUT: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_mins(10);
 const MIN_RATE: u64 = 8 << 20;
 
 /// The delay before a skipped file is examined again, since its blocks may appear in the next report. The delay doubles

@@ -508,7 +508,7 @@ fn relocations_come_last_and_at_a_rate() {
     assert_eq!(harness.heartbeat(2), [copy(3, 1)]);
     let (arrived, _) = harness.report(2, &[1, 2, 3, 20]);
     assert_eq!(arrived, 1, "a relocation that has arrived calls for no upkeep");
-    harness.now += Duration::from_secs(60);
+    harness.now += Duration::from_mins(1);
     assert_eq!(harness.heartbeat(2).len(), 2);
 }
 

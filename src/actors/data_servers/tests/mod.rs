@@ -35,7 +35,7 @@ mod simulation;
 
 const MS: Duration = Duration::from_millis(1);
 const TIMEOUT: Duration = Duration::from_secs(15);
-const THRESHOLD: Duration = Duration::from_secs(60);
+const THRESHOLD: Duration = Duration::from_mins(1);
 const BLOCK: u64 = 4 << 20;
 
 fn settings() -> DataServersSettings {

@@ -189,7 +189,7 @@ async fn all_bad_blocks_are_counted_and_the_first_ones_described() {
 #[actix::test]
 async fn every_file_is_in_exactly_one_page() {
     // A page also ends at half of the timeout, which would make its size depend on the machine's load.
-    let rig = Rig::leading_with(|settings| settings.request_timeout = Duration::from_secs(3600)).await;
+    let rig = Rig::leading_with(|settings| settings.request_timeout = Duration::from_hours(1)).await;
     rig.data_servers(3).await;
     let files: BTreeSet<String> = (0..6_000)
         .map(|n: u32| {

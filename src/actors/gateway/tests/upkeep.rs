@@ -31,7 +31,7 @@ fn ago(time: Duration) -> i64 {
 async fn get_upkeep_returns_the_numbers_of_all_actors() {
     let rig = Rig::with_data_servers(2).await;
     rig.with(|neighbour, _| {
-        let minute = Duration::from_secs(60);
+        let minute = Duration::from_mins(1);
         neighbour.complete = false;
         let silent = DataServerReport {
             status: ServerStatus::Down,

@@ -238,7 +238,7 @@ fn a_removed_voter_becomes_a_learner_and_its_record_stays_while_it_answers() {
     for _ in 0..2 {
         assert_eq!(next_change(&learner, &all, &mut progress), None);
     }
-    let long_ago = Instant::now().checked_sub(Duration::from_secs(60)).unwrap();
+    let long_ago = Instant::now().checked_sub(Duration::from_mins(1)).unwrap();
     progress.answered.insert(3, long_ago);
     assert_eq!(
         next_change(&learner, &all[..2], &mut progress),

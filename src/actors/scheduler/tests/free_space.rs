@@ -27,7 +27,7 @@ enum Expires {
 }
 
 async fn expires(servers: &[&[Fate]]) -> Expires {
-    let long = Duration::from_secs(3600);
+    let long = Duration::from_hours(1);
     for (when, permanent_down_threshold, refused) in [
         (Expires::AtOnce, long, 0),
         (Expires::AfterGrace, Duration::ZERO, 0),

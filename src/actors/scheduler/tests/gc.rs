@@ -266,7 +266,7 @@ async fn gc_begins_early_after_an_election_and_for_new_garbage() {
 
 #[actix::test]
 async fn a_garbage_record_stays_while_a_ticket_can_store_its_blocks() {
-    let late_writes = Duration::from_secs(3600);
+    let late_writes = Duration::from_hours(1);
     let mut harness = Harness::leading(
         SchedulerSettings {
             late_writes,

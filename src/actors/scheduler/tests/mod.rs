@@ -33,7 +33,7 @@ mod slices;
 /// Returns settings whose timers are so slow that tests must send the timer messages themselves. The history expires at
 /// once.
 fn settings() -> SchedulerSettings {
-    let slow = Duration::from_secs(3600);
+    let slow = Duration::from_hours(1);
     SchedulerSettings {
         erasure_delay: Duration::ZERO,
         replication: 3,

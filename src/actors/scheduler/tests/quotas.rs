@@ -8,7 +8,7 @@ use crate::testing::{target, wait_until};
 
 /// A leader with the directory `/anna`, which may have 40 bytes.
 async fn with_quota() -> Harness {
-    let keep_past = Duration::from_secs(3600);
+    let keep_past = Duration::from_hours(1);
     let harness = Harness::leading(
         SchedulerSettings {
             keep_past,

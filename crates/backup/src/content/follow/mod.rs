@@ -29,13 +29,13 @@ use crate::{BackupLocation, Error, Keep, Manifest, Result};
 pub const LAG_HELP: &str = "Every change that is older than this is in the copy of `minfs backup follow`";
 
 /// The longest time for which steps follow one backup.
-const LONGEST_CHAIN: Duration = Duration::from_secs(6 * 3600);
+const LONGEST_CHAIN: Duration = Duration::from_hours(6);
 
 /// The pause while the backup location is full. Each attempt may fetch content that cannot be stored.
 const WHILE_FULL: Duration = Duration::from_secs(20);
 
 const REPORT_EVERY: Duration = Duration::from_secs(5);
-const PRUNE_EVERY: Duration = Duration::from_secs(600);
+const PRUNE_EVERY: Duration = Duration::from_mins(10);
 
 /// The settings of a follower, and what it publishes.
 pub struct Following {

@@ -34,7 +34,7 @@ const CHAIN_BYTES: (u64, u64) = (32 << 20, 256 << 20);
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A backup that lacks blocks is made again after this time.
-const INCOMPLETE_FOR: Duration = Duration::from_secs(600);
+const INCOMPLETE_FOR: Duration = Duration::from_mins(10);
 
 /// The newest backup of the follower, and the state after its last step.
 struct Chain {

@@ -19,7 +19,7 @@ const MAX_BLOCK_SIZE: u64 = 1 << 30;
 
 /// The minimum lifetime of the tickets that authorize block reads. After this time the reader fetches the page of
 /// blocks again, which is cheaper than renewing a ticket for each read.
-const TICKETS_VALID: Duration = Duration::from_secs(15 * 60);
+const TICKETS_VALID: Duration = Duration::from_mins(15);
 
 /// One version of a file in the cluster.
 #[derive(Debug)]

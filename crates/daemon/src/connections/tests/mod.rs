@@ -86,7 +86,7 @@ impl Service<Request<Body>> for TestService {
 
 /// Limits that no test reaches. Each test sets those that it needs.
 fn no_limits() -> ConnectionLimits {
-    let long = Duration::from_secs(600);
+    let long = Duration::from_mins(10);
     ConnectionLimits {
         streams: 10_000,
         stream_window: 64 << 10,

@@ -12,7 +12,7 @@ fn tls(dir: &Path, role: Role, name: &str) -> Tls {
         role,
         name: name.to_owned(),
     };
-    let year = Duration::from_secs(365 * 24 * 3600);
+    let year = Duration::from_hours(365 * 24);
     let dir = authority.issue(&identity, &[], year).unwrap();
     Tls::open(&Settings {
         tls: Mode::Required,

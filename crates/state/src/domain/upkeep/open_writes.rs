@@ -85,7 +85,7 @@ impl OpenWrites {
 mod tests {
     use super::*;
 
-    const LEASE: Duration = Duration::from_secs(3600);
+    const LEASE: Duration = Duration::from_hours(1);
     const NONE: [u64; 0] = [];
 
     /// One pass with these open writes: `(first block, reported replicas)`.

@@ -44,7 +44,7 @@ pub const MASS_DELETE_MIN: u64 = 64;
 
 /// How long a garbage record waits for a DataServer that does not report. If that DataServer comes back later, the
 /// blocks that it still holds are orphans.
-const MAX_WAIT: Duration = Duration::from_secs(7 * 24 * 3600);
+const MAX_WAIT: Duration = Duration::from_hours(7 * 24);
 
 /// The maximum number of orphans that are tracked at a time. A later pass finds the others again.
 const MAX_TRACKED: usize = 1_000_000;

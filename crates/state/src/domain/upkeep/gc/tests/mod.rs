@@ -9,7 +9,7 @@ mod random;
 
 const SETTINGS: GcSettings = GcSettings {
     report_margin: Duration::from_secs(15),
-    orphan_grace: Duration::from_secs(7200),
+    orphan_grace: Duration::from_hours(2),
     epoch_from: BlockId(0),
     mass_delete_share: 0.2,
     max_removals: 10_000,
