@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Makes the stored cluster of a released format, which tests/cluster/released_formats.rs opens.
+# Makes the stored cluster of a released format, which tests/cluster/releases/released_formats.rs opens.
 #
 #   scripts/record-format.sh PROGRAMS FORMAT [killed | disks | encrypted | network | site]
 #
@@ -10,7 +10,7 @@
 # From format 14 on, it needs root, FUSE and the AWS CLI.
 #
 # With `disks`, `encrypted`, `network` or `site` the result is FORMAT-disks.tar.gz, and so on: a stopped `minfs server`, which
-# tests/cluster/released_servers.rs opens. tests/formats/record.py says what they have. They need root and `scripts/setup.sh s3`.
+# tests/cluster/releases/released_servers.rs opens. tests/formats/record.py says what they have. They need root and `scripts/setup.sh s3`.
 set -euo pipefail
 if (($# < 2)); then
     sed -n '2,/^set/s/^# \{0,1\}//p' "${BASH_SOURCE[0]}"

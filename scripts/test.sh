@@ -6,7 +6,7 @@
 #   scripts/test.sh --all                         all of the above, and the tests that need root, FUSE or other programs
 #   scripts/test.sh --rest                        what --all adds to the plain run
 #   scripts/test.sh ARGUMENT...                   passes the arguments to cargo test
-#   scripts/test.sh --test cluster disk_full      runs the tests in tests/cluster/disk_full.rs
+#   scripts/test.sh --test cluster disk_full      runs the tests in tests/cluster/operations/disk_full.rs
 #   scripts/test.sh --long [--full] [PART...]     runs all other tests, on the release build (scripts/checks/long.py)
 #   scripts/test.sh --long --list                 lists their parts
 #

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Upgrades a running cluster from the last release in CHANGELOG.md to this one, one server at a time, forward and back, with
-# kills, while clients write and read (tests/cluster/upgrade.rs). No request may fail.
+# kills, while clients write and read (tests/cluster/releases/upgrade.rs). No request may fail.
 #
 #   scripts/upgrade.sh [-- COMMAND...]
 #

@@ -14,7 +14,7 @@ use chrono::Utc;
 use minfs_backup::{BackupLocation, Error, Job, Keep, Manifest, NO_CONTENT, rival_of, time_of};
 use minfs_client::files::{Files, TransferOptions};
 use minfs_client::{Client, Options, Source};
-use minfs_proto::cluster_id::is_later_epoch;
+use minfs_proto::cluster::cluster_id::is_later_epoch;
 use minfs_security::Tls;
 use tokio::sync::watch;
 

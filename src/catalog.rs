@@ -8,10 +8,10 @@ use std::path::Path;
 use minfs_backup::catalog::{Attributes, Catalog, Extent, Item, Kind};
 use minfs_backup::records::Records;
 use minfs_backup::{Error, Result};
-use minfs_proto::checksum::combined;
+use minfs_proto::data::checksum::combined;
 use minfs_proto::ids::BlockId;
 use minfs_proto::ids::InodeId;
-use minfs_proto::object_keys::{VERSION_MOMENTS, version_id};
+use minfs_proto::objects::object_keys::{VERSION_MOMENTS, version_id};
 use minfs_proto::path::CleanPath;
 use rustix::fs::FileType;
 

@@ -4,7 +4,7 @@
 //! problems at once, each with the full dotted name of its key. [`Config::for_node`] adds the command line, and
 //! derives the node's name, listen addresses and data directory. `metaserver` calls both at start.
 //!
-//! Sizes, durations and addresses have the forms of [`minfs_daemon::values`] and [`minfs_daemon::addresses`].
+//! Sizes, durations and addresses have the forms of [`minfs_daemon::settings::values`] and [`minfs_daemon::settings::addresses`].
 //! Relative paths start at the working directory; `${config_dir}/…` starts at the file's.
 //!
 //! Invariant: every value of a [`Config`] from here is valid; callers need no checks.
@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ipnet::IpNet;
-use minfs_daemon::values::{GIB, MIB, TIB};
+use minfs_daemon::settings::values::{GIB, MIB, TIB};
 use minfs_etcd::DATA_SERVERS;
 use minfs_security::Mode;
 
@@ -254,7 +254,7 @@ section! {
 }
 
 section! {
-    /// `logging`: log level and log file, for `minfs_daemon::logging`.
+    /// `logging`: log level and log file, for `minfs_daemon::observability::logging`.
     Logging in "logging" {
         /// `level`: a level, or directives as in `RUST_LOG`. `RUST_LOG` has precedence.
         level: String = "info".into(), log_level;
@@ -266,7 +266,7 @@ section! {
         record: Option<PathBuf> = None, path_or_none;
         /// `record_keep`: the maximum total size of the ten rotated audit log files. 0 means a single file without a
         /// limit.
-        record_keep: Bytes = minfs_daemon::record::KEEP, bytes(0..=1 << 50);
+        record_keep: Bytes = minfs_daemon::observability::record::KEEP, bytes(0..=1 << 50);
     }
 }
 

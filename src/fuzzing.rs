@@ -7,9 +7,9 @@
 
 use std::collections::BTreeSet;
 
-use minfs_proto::codec::refused;
 use minfs_proto::dfs;
 use minfs_proto::path::{CleanPath, MAX_NAME_BYTES, MAX_PATH_BYTES};
+use minfs_proto::transport::codec::refused;
 use prost::Message;
 use prost::bytes::Bytes;
 

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 
 use actix::{Message, Recipient};
 use futures::future::BoxFuture;
-use minfs_daemon::calls::Calls;
-use minfs_daemon::metrics::prometheus_client::metrics::gauge::ConstGauge;
-use minfs_daemon::metrics::prometheus_client::registry::{Registry, Unit};
-use minfs_daemon::metrics::{Durations, Labeled, certificates, registry};
 use minfs_daemon::monitoring::Monitored;
+use minfs_daemon::observability::calls::Calls;
+use minfs_daemon::observability::metrics::prometheus_client::metrics::gauge::ConstGauge;
+use minfs_daemon::observability::metrics::prometheus_client::registry::{Registry, Unit};
+use minfs_daemon::observability::metrics::{Durations, Labeled, certificates, registry};
 use minfs_proto::ids::InodeId;
 use minfs_security::Tls;
 use tokio::sync::watch;

@@ -12,9 +12,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use actix::prelude::*;
-use minfs_daemon::logging::LoggingError;
 use minfs_daemon::monitoring::{self, ListenError};
-use minfs_daemon::record::Recorder;
+use minfs_daemon::observability::logging::LoggingError;
+use minfs_daemon::observability::record::Recorder;
 use minfs_proto::raft::CheckCopyRequest;
 use minfs_security::{SecretsError, TlsError};
 use tokio::net::TcpListener;

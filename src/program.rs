@@ -10,8 +10,8 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use minfs_daemon::at_rest;
-use minfs_daemon::logging::{self, Logging};
-use minfs_daemon::signals::StopSignals;
+use minfs_daemon::host::signals::StopSignals;
+use minfs_daemon::observability::logging::{self, Logging};
 use minfs_security::{Tls, settings as security};
 
 use crate::config::arguments::{Arguments, Command, NodeArguments};
@@ -35,7 +35,7 @@ pub fn main() -> ExitCode {
         check_config,
         command,
     } = Arguments::parse();
-    minfs_daemon::private::set_umask();
+    minfs_daemon::disk::private::set_umask();
     let system = actix_rt::System::new();
     let done = match command {
         None if check_config => return print_settings(node),

@@ -27,13 +27,13 @@ use std::time::Duration;
 
 use minfs_cli::{ServerArguments, Startup};
 use minfs_client::{Client, Options, Source};
-use minfs_daemon::logging::{self, Logging, LoggingError};
-use minfs_daemon::private;
-use minfs_daemon::signals::StopSignals;
-use minfs_daemon::tuning::Tuning;
+use minfs_daemon::disk::private;
+use minfs_daemon::host::signals::StopSignals;
+use minfs_daemon::observability::logging::{self, Logging, LoggingError};
+use minfs_daemon::settings::tuning::Tuning;
 use minfs_dataserver::DataServer;
 use minfs_proto::admin::Condition;
-use minfs_security::accounts::Owner;
+use minfs_security::callers::accounts::Owner;
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
@@ -279,7 +279,7 @@ async fn serve_single(
         meta_servers: vec![address.clone()],
         data_servers: vec![format!(
             "localhost:{}",
-            minfs_daemon::addresses::data_port_beside(address)
+            minfs_daemon::settings::addresses::data_port_beside(address)
         )],
     };
     let backend = Backend {
@@ -323,7 +323,7 @@ fn data_server_settings(
     let mut settings = minfs_dataserver::Settings::new(dir.path.join("blocks"), meta_servers);
     settings
         .listen
-        .set_port(minfs_daemon::addresses::data_port_beside(beside));
+        .set_port(minfs_daemon::settings::addresses::data_port_beside(beside));
     settings.monitoring_port = None;
     settings.at_rest = dir.at_rest.clone();
     settings.stop_timeout = (STOP_WITHIN - REQUESTS_END_WITHIN) / 2;

@@ -6,7 +6,7 @@
 //! Invariant: a reading changes only the time of this node, even if the process runs several nodes.
 
 use actix::{Actor, Context, Handler, Message};
-use minfs_daemon::logging::LogThrottle;
+use minfs_daemon::observability::logging::LogThrottle;
 use minfs_raft::clock::{Clock, PeerClockRead, Readings};
 use tokio::sync::watch;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use minfs_daemon::at_rest;
-use minfs_daemon::signals::StopSignals;
+use minfs_daemon::host::signals::StopSignals;
 use minfs_dataserver::{Arguments, DataServer, Settings};
 
 #[global_allocator]
@@ -17,7 +17,7 @@ const DISK_THREADS: usize = 64;
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    minfs_daemon::private::set_umask();
+    minfs_daemon::disk::private::set_umask();
     let encryption = arguments.encryption.clone();
     // Check the encryption key before opening the log file, which may be inside the data directory. A start with a
     // wrong key must change nothing there.
@@ -59,7 +59,7 @@ fn main() -> ExitCode {
 /// Reads the settings and starts logging. Errors go to the terminal, because there is no log yet.
 fn settings(arguments: Arguments) -> Result<Settings, Box<dyn std::error::Error>> {
     let (settings, logging) = arguments.settings()?;
-    minfs_daemon::logging::init(&logging)?;
+    minfs_daemon::observability::logging::init(&logging)?;
     Ok(settings)
 }
 

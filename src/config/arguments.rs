@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 use minfs_daemon::at_rest;
-use minfs_daemon::values::{accept_home, accept_homes};
+use minfs_daemon::settings::values::{accept_home, accept_homes};
 use minfs_security::settings as security;
 
 use super::Overrides;

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use minfs_actors::raft_node::copies::CopySettings;
 use minfs_daemon::at_rest::AtRest;
-use minfs_proto::address::HostPort;
-use minfs_security::accounts::Owner;
-use minfs_security::old_clients::OldClients;
+use minfs_proto::transport::address::HostPort;
+use minfs_security::callers::accounts::Owner;
+use minfs_security::transport::old_clients::OldClients;
 
 use super::{Config, ConfigError, Peer, Security};
 

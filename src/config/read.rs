@@ -11,9 +11,9 @@ use std::error::Error;
 
 use config::{File, FileStoredFormat, Format, Value, ValueKind};
 use ipnet::IpNet;
-use minfs_daemon::addresses::{META_SERVER, RAFT};
-use minfs_daemon::yaml::Document;
-use minfs_security::old_clients::parse_network;
+use minfs_daemon::settings::addresses::{META_SERVER, RAFT};
+use minfs_daemon::settings::yaml::Document;
+use minfs_security::transport::old_clients::parse_network;
 
 use super::values::{display, node_id, path, peer_addr, read_mode, text};
 use super::{

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use minfs_daemon::values::exact_bytes;
-use minfs_proto::address::HostPort;
+use minfs_daemon::settings::values::exact_bytes;
+use minfs_proto::transport::address::HostPort;
 use minfs_security::Mode;
 use serde_json::{Value, json};
 

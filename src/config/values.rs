@@ -5,10 +5,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use config::{Value, ValueKind};
-use minfs_daemon::addresses::{self, Typed, parse_server};
-use minfs_daemon::values::{KIB, MIB, any_duration, parse_bytes, parse_duration, parse_id, parse_rate};
+use minfs_daemon::settings::addresses::{self, Typed, parse_server};
+use minfs_daemon::settings::values::{
+    KIB, MIB, any_duration, parse_bytes, parse_duration, parse_id, parse_rate,
+};
 use minfs_input::home;
-use minfs_proto::address::HostPort;
+use minfs_proto::transport::address::HostPort;
 use minfs_security::Mode;
 
 use super::ReadMode;
@@ -197,7 +199,7 @@ pub(super) fn tls_mode(value: &Value) -> Result<Mode, String> {
 
 pub(super) fn log_level(value: &Value) -> Result<String, String> {
     let level = text(value)?;
-    minfs_daemon::logging::check(&level).map(|()| level)
+    minfs_daemon::observability::logging::check(&level).map(|()| level)
 }
 
 pub(super) fn read_mode(value: &Value) -> Result<ReadMode, String> {

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use heed::types::Bytes;
 use heed::{CommitOrAbort, EnvFlags, EnvOpenOptions};
-use minfs_daemon::durable::with_path;
+use minfs_daemon::disk::durable::with_path;
 use minfs_proto::raft as pb;
 use prost::Message;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};

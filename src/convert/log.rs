@@ -14,7 +14,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use bytes::{Buf, Bytes};
-use minfs_daemon::durable::with_path;
+use minfs_daemon::disk::durable::with_path;
 
 use super::damaged;
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use minfs_client::{Client, Options, Source};
-use minfs_daemon::addresses;
+use minfs_daemon::settings::addresses;
 use minfs_security::Tls;
-use minfs_security::old_clients::OldClients;
+use minfs_security::transport::old_clients::OldClients;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 
@@ -265,7 +265,7 @@ fn start_scheduler(
         late_writes: core
             .tickets
             .period()
-            .map_or(Duration::ZERO, |_| 2 * minfs_security::tickets::LIFETIME),
+            .map_or(Duration::ZERO, |_| 2 * minfs_security::callers::tickets::LIFETIME),
         orphan_grace: config.scheduler.orphan_grace,
         mass_delete_share: config.scheduler.mass_delete_share,
         balances: config.scheduler.balance_rate > 0,

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::thread::available_parallelism;
 
 use actix::prelude::*;
-use minfs_daemon::record::Recorder;
-use minfs_daemon::{copies, monitoring};
-use minfs_security::old_clients::{OldClients, port_for_old_clients};
-use minfs_security::tickets::TicketOffice;
+use minfs_daemon::disk::copies;
+use minfs_daemon::monitoring;
+use minfs_daemon::observability::record::Recorder;
+use minfs_security::callers::tickets::TicketOffice;
+use minfs_security::transport::old_clients::{OldClients, port_for_old_clients};
 use minfs_security::{Mode, Role, Secrets, Tls};
 use openraft::storage::RaftLogReader;
 use tokio::net::TcpListener;
@@ -254,7 +255,7 @@ impl Listeners {
 
 pub(super) async fn listen(addr: &str) -> Result<TcpListener, NodeError> {
     let bound = match addr.parse() {
-        Ok(address) => minfs_daemon::listener::bind(address).await,
+        Ok(address) => minfs_daemon::host::listener::bind(address).await,
         Err(_) => TcpListener::bind(addr).await,
     };
     bound.map_err(|source| NodeError::Listen {

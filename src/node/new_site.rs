@@ -10,7 +10,7 @@ use std::path::Path;
 
 use minfs_backup::Hold;
 use minfs_backup::records::Records;
-use minfs_daemon::durable;
+use minfs_daemon::disk::durable;
 use minfs_security::Secrets;
 
 use crate::actors::gateway::owner_of;

@@ -240,7 +240,7 @@ impl fmt::Display for Remains {
             write!(
                 f,
                 "; the last change is of {}",
-                minfs_daemon::times::in_message(time)
+                minfs_daemon::settings::times::in_message(time)
             )?;
         }
         let committed = self.committed.map_or(0, |committed| committed.index);

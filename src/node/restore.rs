@@ -41,8 +41,8 @@ use chrono::Utc;
 use futures::future::join_all;
 use minfs_backup::records::Records;
 use minfs_backup::{BackupLocation, Manifest};
-use minfs_daemon::durable::{self, DirectoryLock};
-use minfs_daemon::free_space::FreeSpace;
+use minfs_daemon::disk::durable::{self, DirectoryLock};
+use minfs_daemon::disk::free_space::FreeSpace;
 use minfs_security::{Role, Tls};
 
 use super::new_site;
@@ -440,7 +440,7 @@ impl fmt::Display for Restoration {
             log_index,
             ..
         } = &self.manifest;
-        let time = minfs_daemon::times::in_message(*time);
+        let time = minfs_daemon::settings::times::in_message(*time);
         let place = &self.place;
         let cluster = self.cluster;
         writeln!(f, "{place}/{name} of cluster {cluster}")?;

@@ -33,12 +33,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // The legacy protocol specifies the status for a request that cannot be decoded, so it needs a custom codec. The
     // newer services use that codec, too.
     tonic_prost_build::configure()
-        .codec_path("crate::codec::ContractCodec")
+        .codec_path("crate::transport::codec::ContractCodec")
         .file_descriptor_set_path(out.join("contract.bin"))
         // Use the hand-written `HeartbeatRequest`, which keeps its list of block ids encoded.
         .extern_path(
             ".dfs_project.HeartbeatRequest",
-            "crate::heartbeat::HeartbeatRequest",
+            "crate::data::heartbeat::HeartbeatRequest",
         )
         // Avoid copies of block data: share the bytes.
         .bytes(".dfs_project.WriteBlockRequest")
@@ -57,7 +57,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             builder.type_attribute(format!(".minfs.admin.{name}"), SERIALIZE)
         })
         .field_attribute("BlockProblem.block_id", r#"#[serde(rename = "block")]"#)
-        .codec_path("crate::codec::ContractCodec")
+        .codec_path("crate::transport::codec::ContractCodec")
         .file_descriptor_set_path(out.join("ours.bin"))
         // The encoding must be the same on every node, so maps are sorted by key.
         .btree_map(".minfs.raft.Membership")

@@ -2,7 +2,7 @@
 
 use minfs_input::pem::{self, Block, PemKind};
 
-use crate::object_keys::{MAX_KEY_BYTES, Meaning, names_of, path_of, stamp_of, version_id};
+use crate::objects::object_keys::{MAX_KEY_BYTES, Meaning, names_of, path_of, stamp_of, version_id};
 use crate::path::CleanPath;
 
 type Target = fn(&[u8]);

@@ -23,7 +23,7 @@ id! {
 }
 
 id! {
-    /// The id of a block, from 1 to 2^63 - 1. Higher values identify [shards](crate::shards).
+    /// The id of a block, from 1 to 2^63 - 1. Higher values identify [shards](crate::data::shards).
     BlockId(u64)
 }
 

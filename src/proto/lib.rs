@@ -20,46 +20,29 @@
 //! - [`object_keys`]: maps S3 object keys to paths
 //! - [`Rpc`]: lists every call on a MetaServer's client port
 
-pub mod address;
-pub mod causes;
-pub mod channel;
-pub mod checksum;
-pub mod clock;
-pub mod cluster_id;
-pub mod codec;
-mod convert;
-pub mod direct_reads;
-pub mod direct_writes;
+pub mod cluster;
+pub mod data;
 mod disputes;
-mod elements;
-mod file_counts;
-mod find_users;
+pub mod errors;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
-pub mod heartbeat;
 pub mod ids;
-pub mod imported;
 pub mod limits;
-pub mod metadata;
+mod messages;
 pub mod modes;
-pub mod object_keys;
-pub mod old_servers;
+pub mod objects;
 pub mod path;
-pub mod refusals;
-pub mod reports;
-pub mod shards;
 pub mod sign_on;
-pub mod state_hash;
-mod timeout;
+pub mod transport;
 
-pub use timeout::grpc_timeout;
+pub use transport::timeout::grpc_timeout;
 
 #[allow(missing_docs, clippy::unwrap_used, unused_qualifications)]
 pub mod dfs {
     //! `metaserver.proto` and `dataserver.proto`, package `dfs_project`.
     tonic::include_proto!("dfs_project");
 
-    pub use super::heartbeat::HeartbeatRequest;
+    pub use super::data::heartbeat::HeartbeatRequest;
 }
 
 #[allow(missing_docs, clippy::unwrap_used, unused_qualifications)]

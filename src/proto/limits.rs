@@ -67,7 +67,7 @@ pub fn check_s3_actions(by_bucket: &std::collections::BTreeMap<String, String>) 
         return Err(format!("s3_actions can name at most {MAX_GRANTS} buckets"));
     }
     for (bucket, actions) in by_bucket {
-        if !crate::object_keys::is_bucket_name(bucket) {
+        if !crate::objects::object_keys::is_bucket_name(bucket) {
             return Err(format!("s3_actions: {bucket:?} is not the name of a bucket"));
         }
         if actions.len() > 2048 || !actions.chars().all(|c| c.is_ascii_alphabetic() || c == ' ') {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::refusals;
+use crate::errors::refusals;
 use crate::v1::Refusal;
 
 /// A path is invalid. The message contains the path and the reason.

@@ -7,7 +7,7 @@
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use minfs_daemon::durable;
+use minfs_daemon::disk::durable;
 use minfs_s3::OneKey;
 use minfs_s3::keys::{AccessKey, MINIO_VARIABLES, VARIABLES};
 use rand::distr::{Alphanumeric, SampleString};

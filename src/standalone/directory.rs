@@ -9,7 +9,7 @@ use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 use minfs_daemon::at_rest::{self, AtRest};
-use minfs_daemon::{checksum, durable, private};
+use minfs_daemon::disk::{checksum, durable, private};
 use minfs_dataserver::block_store::{BlockStore, PACKED_BELOW};
 use minfs_proto::ids::BlockId;
 use minfs_security::Mode;

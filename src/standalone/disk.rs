@@ -10,8 +10,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use minfs_daemon::durable;
-use minfs_daemon::free_space::{FreeSpace, NEEDED_INODES, lack_of_inodes};
+use minfs_daemon::disk::durable;
+use minfs_daemon::disk::free_space::{FreeSpace, NEEDED_INODES, lack_of_inodes};
 use rustix::fs::{FallocateFlags, StatVfsMountFlags, fallocate, statvfs};
 
 use super::directory::PARTS;

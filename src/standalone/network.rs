@@ -8,11 +8,13 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use minfs_cli::ServerArguments;
-use minfs_daemon::addresses::parse_listen;
-use minfs_daemon::{durable, listener};
-use minfs_proto::address::HostPort;
+use minfs_daemon::disk::durable;
+use minfs_daemon::host::listener;
+use minfs_daemon::settings::addresses::parse_listen;
 use minfs_proto::admin::Entrance;
-use minfs_security::{Https, OwnAuthority, OwnCertificate, Role, Secrets, ca_bundle};
+use minfs_proto::transport::address::HostPort;
+use minfs_security::pki::ca_bundle;
+use minfs_security::{Https, OwnAuthority, OwnCertificate, Role, Secrets};
 use tokio::net::TcpListener;
 
 use super::relay::{Relay, Targets};

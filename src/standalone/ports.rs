@@ -12,9 +12,9 @@ use std::time::Duration;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use minfs_daemon::addresses::{self, parse_listen};
-use minfs_daemon::listener;
-use minfs_proto::address::HostPort;
+use minfs_daemon::host::listener;
+use minfs_daemon::settings::addresses::{self, parse_listen};
+use minfs_proto::transport::address::HostPort;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 use tokio::time::timeout;
 use tonic::Status;
@@ -77,7 +77,7 @@ pub(super) fn reserve_for_servers(meta_server: &str) -> Result<Vec<TcpSocket>> {
     };
     let mut reserved = Vec::new();
     for port in [address.port, addresses::data_port_beside(meta_server)] {
-        let own = minfs_proto::address::localhost();
+        let own = minfs_proto::transport::address::localhost();
         let second = SocketAddr::new(LOCALHOST[usize::from(own.is_ipv4())], port);
         let socket = reserve((own, port).into()).and_then(|_| reserve(second));
         reserved.extend(socket.map_err(|error| {

@@ -1,5 +1,5 @@
 //! The relay: a single TLS port through which `minfs`, mounts and the CSI driver on other machines reach the
-//! MetaServers and DataServers of `minfs server`. [`minfs_security::relay`] defines the protocol.
+//! MetaServers and DataServers of `minfs server`. [`minfs_security::transport::relay`] defines the protocol.
 //!
 //! Invariant: the relay connects only to this server's own client ports. It marks each connection as remote, so that
 //! the connection does not get the rights of the server's owner.
@@ -13,8 +13,8 @@ use futures::future::BoxFuture;
 use minfs_daemon::connections::{
     Connection, ConnectionMetrics, Port, Protocol, Reserve, Stop, WhenFull, allow_open_files,
 };
-use minfs_proto::address::HostPort;
-use minfs_security::relay::{self, Opening};
+use minfs_proto::transport::address::HostPort;
+use minfs_security::transport::relay::{self, Opening};
 use minfs_security::{OwnCertificate, Stream};
 use tokio::io::{AsyncWriteExt, BufReader, copy_buf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};

@@ -15,7 +15,7 @@ use minfs_backup::{BackupLocation, Job, Manifest, Progress};
 use minfs_cli::ServerArguments;
 use minfs_client::Client;
 use minfs_client::files::{Files, TransferOptions};
-use minfs_daemon::durable;
+use minfs_daemon::disk::durable;
 
 use super::directory::{Directory, RESTORING, SECRET, SECRET_BYTES};
 use super::{Result, say};
@@ -131,7 +131,7 @@ impl Restore {
         let Manifest {
             name, files, time, ..
         } = &manifest;
-        let time = minfs_daemon::times::in_message(*time);
+        let time = minfs_daemon::settings::times::in_message(*time);
         say(&format!(
             "restoring {name}: {files} files, directories and links as they were at {time}. {standing}"
         ));

@@ -13,7 +13,7 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::first_steps::refused;
+use crate::single_server::first_steps::refused;
 use crate::support::cluster::{Cluster, Setup, shared_turn};
 use crate::support::minfs::{done, ended, minfs};
 use crate::support::process::{program, run_ok};

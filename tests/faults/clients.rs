@@ -29,7 +29,7 @@ use minfs_proto::dfs::{
     CreateNodeRequest, DeleteNodeRequest, FileType, GetBlockLocationsResponse, GetNodeInfoRequest,
     ListDirectoryRequest, StatInfo,
 };
-use minfs_proto::metadata::REQUEST_ID;
+use minfs_proto::transport::metadata::REQUEST_ID;
 use minfs_proto::v1::file_system_client::FileSystemClient;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

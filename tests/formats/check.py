@@ -1,4 +1,4 @@
-"""Opens the archives that record.py has made with the programs of a release. tests/cluster/released_servers.rs runs these tests."""
+"""Opens the archives that record.py has made with the programs of a release. tests/cluster/releases/released_servers.rs runs these tests."""
 
 import hashlib
 import os

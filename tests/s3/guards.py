@@ -1,7 +1,7 @@
 """One user cannot stop the gateway or reach another user: limits, signatures, and what writers have stored.
 
 Usage: guards.py ENDPOINT [NAME...], like behaviour.py. GATEWAY_PID names the process. The buckets `forged` and `small` are
-prepared by `tests/cluster/s3_guards.rs`.
+prepared by `tests/cluster/s3/s3_guards.rs`.
 """
 
 import base64

@@ -1,7 +1,7 @@
 """HTTP as the RFCs and AWS have it, and requests of which a part is not understood.
 
 Usage: protocol.py ENDPOINT [NAME...], like behaviour.py. PARTS=10000 in the environment makes the upload with uneven parts as
-large as one can be. The buckets `links`, `quota` and `stored` are prepared by `tests/cluster/s3.rs`.
+large as one can be. The buckets `links`, `quota` and `stored` are prepared by `tests/cluster/s3/gateway.rs`.
 """
 
 import base64

@@ -1,6 +1,6 @@
 """Versions, folder objects and lifecycle rules, tried with boto3 on a cluster whose past expires at once.
 
-Usage: versions.py ENDPOINT STEP. `tests/cluster/s3_versions.rs` calls the steps, and does something else between them.
+Usage: versions.py ENDPOINT STEP. `tests/cluster/s3/s3_versions.rs` calls the steps, and does something else between them.
 """
 
 import concurrent.futures

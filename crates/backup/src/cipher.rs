@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::{Bytes, BytesMut};
 use minfs_input::text_file;
-use minfs_proto::cluster_id::without_epoch;
+use minfs_proto::cluster::cluster_id::without_epoch;
 use minfs_security::cipher::{self, HEADER, Message, SegmentSize};
 use ring::{hmac, pbkdf2};
 

@@ -6,7 +6,7 @@ use std::fmt;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use chrono::{DateTime, NaiveDateTime, Utc};
 use minfs_proto::admin::StateSummary;
-use minfs_proto::cluster_id::without_epoch;
+use minfs_proto::cluster::cluster_id::without_epoch;
 use serde::{Deserialize, Serialize};
 
 use crate::records::Summary;

@@ -7,7 +7,8 @@
 
 use std::path::Path;
 
-use minfs_daemon::{durable, mounts};
+use minfs_daemon::disk::durable;
+use minfs_daemon::host::mounts;
 
 use crate::{BackupLocation, Error, Result};
 

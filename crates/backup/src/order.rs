@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
-use minfs_proto::cluster_id::{is_later_epoch, split};
+use minfs_proto::cluster::cluster_id::{is_later_epoch, split};
 
 use crate::{BackupLocation, Error, Manifest, Result};
 
@@ -184,7 +184,7 @@ impl BackupLocation {
                 && let Some(oldest) = candidates.iter().map(|it| it.time).min()
             {
                 if wanted < oldest {
-                    let oldest = minfs_daemon::times::in_message(oldest);
+                    let oldest = minfs_daemon::settings::times::in_message(oldest);
                     return Err(Error::NotFound(format!(
                         "the oldest backup in {self} is from {oldest}"
                     )));
@@ -211,7 +211,7 @@ impl BackupLocation {
             if self.wanted_time.is_some() {
                 newer.push(format!(
                     "It has the state of {}.",
-                    minfs_daemon::times::in_message(chosen.time)
+                    minfs_daemon::settings::times::in_message(chosen.time)
                 ));
             } else if name.is_some() && manifest.followed.is_some() {
                 newer.push("Newer steps may exist.".to_owned());

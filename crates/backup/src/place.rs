@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use minfs_proto::cluster_id::without_epoch;
+use minfs_proto::cluster::cluster_id::without_epoch;
 
 use crate::cipher::{Cipher, Key};
 use crate::directory::Directory;
@@ -149,7 +149,7 @@ impl BackupLocation {
             return Ok(self);
         };
         let now = chrono::Local::now();
-        let parsed = minfs_daemon::times::parse_time(typed, now).map_err(Error::Usage)?;
+        let parsed = minfs_daemon::settings::times::parse_time(typed, now).map_err(Error::Usage)?;
         let why = match (time_of(typed).or(parsed.map(|time| time.to_utc())), name) {
             (_, Some(name)) => format!("--at chooses the backup: leave out /{name}"),
             (None, _) => {

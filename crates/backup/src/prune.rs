@@ -33,7 +33,7 @@
 
 use futures::future::BoxFuture;
 use minfs_client::Client;
-use minfs_proto::cluster_id::without_epoch;
+use minfs_proto::cluster::cluster_id::without_epoch;
 
 use crate::order::last_of_rivals;
 use crate::retention::{rank, series};

@@ -5,8 +5,8 @@
 //! hash and its checksum along the way. So a backup can be verified without holding the whole state in memory, and
 //! without a database.
 
-pub use minfs_proto::state_hash::Record;
-use minfs_proto::state_hash::{StateHash, record_hash};
+pub use minfs_proto::cluster::state_hash::Record;
+use minfs_proto::cluster::state_hash::{StateHash, record_hash};
 use xxhash_rust::xxh3::Xxh3;
 
 /// The size of a record's header in bytes: the table number and the two lengths.

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chrono::{DateTime, Datelike, Utc};
-use minfs_proto::cluster_id::without_epoch;
+use minfs_proto::cluster::cluster_id::without_epoch;
 
 use crate::manifest::{Manifest, time_of};
 

@@ -7,19 +7,21 @@ use std::os::unix::ffi::OsStrExt;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Parser, Subcommand};
 use minfs_client::names::escape_typed;
-use minfs_daemon::values::{accept_home, accept_homes};
+use minfs_daemon::settings::values::{accept_home, accept_homes};
 
+use crate::commands::access::users::{TokenCommand, UserCommand};
+use crate::commands::access::{public, security, share};
+use crate::commands::files::{attributes, edit, find, list, nodes, rename, stat, transfer, usage, watch};
 use crate::commands::help::{self, EXIT_CODES, TEMPLATE};
-use crate::commands::users::{TokenCommand, UserCommand};
-use crate::commands::{
-    apply, attributes, backup, cluster, connect, console, copy, csi, edit, encryption, erasure, find, fsck,
-    import, init_cluster, list, members, mount, mounts, nodes, past, profile, public, ready, rename,
-    replicas, restore, s3, security, server, share, stat, transfer, usage, watch,
-};
+use crate::commands::history::{past, restore};
+use crate::commands::profiles::{connect, profile};
+use crate::commands::services::{console, csi, ready, s3, server};
+use crate::commands::storage::{encryption, erasure, fsck, replicas};
+use crate::commands::{apply, backup, cluster, copy, import, init_cluster, members, mount, mounts};
+use crate::shared::arguments::paths::{REMOTE, check_place, cluster_path, without_prefix};
 use crate::shared::connection::Connection;
 use crate::shared::failure::Failure;
-use crate::shared::output::Style;
-use crate::shared::paths::{REMOTE, check_place, cluster_path, without_prefix};
+use crate::shared::terminal::output::Style;
 
 /// Manage the files and servers of a MinFS cluster.
 #[derive(Debug, Parser)]

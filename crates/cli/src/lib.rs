@@ -3,7 +3,7 @@
 //! The program in `src/bin/minfs.rs` calls [`main_beside`], and tests call [`run`]. The crate [`minfs_client`] talks to
 //! the servers; this crate turns their answers into text or JSON. This file sets up the process: the async runtime, the
 //! log and the exit code. To see how a command works, begin with `Session::run` and a small command such as
-//! `commands/rename.rs`.
+//! `commands/files/rename.rs`.
 //!
 //! Each module imports only the modules above it in this list:
 //!
@@ -37,15 +37,17 @@ use serde_json::json;
 
 pub use self::arguments::Arguments;
 use self::arguments::{Command, parse_words};
-pub use self::commands::server::{GROWN, NEW_DISK, ServerArguments};
-pub use self::commands::startup::Startup;
-use self::commands::{mount, profile, security};
+use self::commands::access::security;
+use self::commands::mount;
+use self::commands::profiles::profile;
+pub use self::commands::services::server::{GROWN, NEW_DISK, ServerArguments};
+pub use self::commands::services::startup::Startup;
 use self::session::Session;
 pub use self::shared::environment::Environment;
 pub use self::shared::failure::{Exit, Failure};
 use self::shared::failure::{print_failure, wait_for_signal};
-pub use self::shared::output::Output;
-use self::shared::output::{Style, print_error};
+pub use self::shared::terminal::output::Output;
+use self::shared::terminal::output::{Style, print_error};
 
 /// Runs the whole program: reads the command line and the environment, runs the command, and prints the result.
 ///
@@ -258,8 +260,8 @@ async fn run_command(
     command.accept_paths()?;
     match command {
         Command::Security(command) => security::run(out, command).await,
-        Command::Csi(commands::csi::Csi::Mounter { mounts_dir }) => {
-            commands::csi::run_mounter(mounts_dir).await
+        Command::Csi(commands::services::csi::Csi::Mounter { mounts_dir }) => {
+            commands::services::csi::run_mounter(mounts_dir).await
         }
         Command::InitCluster(init) => init.run(out),
         Command::ReplaceDisk(replace) => replace.run(out),

@@ -8,12 +8,13 @@ use minfs_backup::catalog::NewCatalog;
 use minfs_client::Client;
 
 use crate::arguments::{Arguments, Command};
-use crate::commands::{cluster, members, security, users};
+use crate::commands::access::{security, users};
+use crate::commands::{cluster, members};
 use crate::shared::environment::Environment;
 use crate::shared::failure::{Exit, Failure};
-use crate::shared::output::Output;
 use crate::shared::profiles::Profile;
-use crate::shared::stand_ins;
+use crate::shared::terminal::output::Output;
+use crate::shared::terminal::stand_ins;
 
 /// A connection to the cluster on which commands run.
 #[derive(Clone)]

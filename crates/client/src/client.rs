@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use minfs_proto::admin::Grant;
-use minfs_proto::metadata;
+use minfs_proto::transport::metadata;
 use minfs_security::{Https, Tls, Token};
 use prost::Message;
 use tokio::sync::watch;
@@ -15,11 +15,11 @@ use tonic::metadata::{Ascii, Binary, MetadataMap, MetadataValue};
 use tonic::{Extensions, Request, Response, Status};
 
 use super::LocalDataServer;
-use super::endpoints::{self, Source};
 use super::grants::Grants;
+use super::meta_servers::endpoints::{self, Source};
+use super::meta_servers::retry::{self, OperationKind};
+use super::meta_servers::servers::{Server, Servers};
 use super::moment::{Moment, learn_corrections};
-use super::retry::{self, OperationKind};
-use super::servers::{Server, Servers};
 use super::stand_ins::Observer;
 use super::{Error, Result};
 

@@ -8,8 +8,8 @@
 
 use tonic::{Code, Status};
 
-use minfs_proto::address::InvalidAddress;
-use minfs_proto::causes::FailureKind;
+use minfs_proto::errors::causes::FailureKind;
+use minfs_proto::transport::address::InvalidAddress;
 use minfs_proto::v1::{Reason, Refusal};
 
 /// The message for a call that the server does not know. Any other gRPC server, such as a DataServer, answers alike.

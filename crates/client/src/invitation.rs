@@ -10,8 +10,8 @@ use std::io::ErrorKind;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use futures::future::BoxFuture;
-use minfs_proto::address::HostPort;
 use minfs_proto::admin::{Entrance, Invitation};
+use minfs_proto::transport::address::HostPort;
 use minfs_security::Mode;
 use prost::Message;
 

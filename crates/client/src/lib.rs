@@ -98,35 +98,22 @@
 //! - `hangs`: distinguishing a hanging DataServer from a slow DataServer
 //! - `legacy_server`: reading from the earlier MinFS server, which was written in Go
 
-mod backups;
-mod changes;
+mod admin;
 mod client;
-mod cluster;
-mod condition;
-#[doc(hidden)]
-pub mod direct_writes;
-mod endpoints;
+pub mod data_servers;
 mod error;
 pub mod files;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
-mod gather;
 pub mod grants;
-#[doc(hidden)]
-pub mod hangs;
 pub mod invitation;
 pub mod keys;
-mod legacy_server;
-mod local;
+mod meta_servers;
 mod moment;
 pub mod names;
 mod namespace;
-mod pages;
-mod retry;
 mod rpc;
-mod servers;
 mod session;
-mod sockets;
 #[doc(hidden)]
 pub mod sse_c;
 mod stand_ins;
@@ -136,9 +123,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 pub mod tree;
-mod users;
 pub mod view;
-mod watch;
 
 /// The messages that operations take and return.
 pub use minfs_proto as proto;
@@ -150,18 +135,18 @@ pub use minfs_proto::v1::{
 /// The credential that authenticates a user, and the limits that it can carry. See [`Options::token`].
 pub use minfs_security::{Token, TokenLimit};
 
-pub use self::backups::{StatePieces, StateStream};
-pub use self::changes::MAX_OPERATIONS;
+pub use self::admin::backups::{StatePieces, StateStream};
+pub use self::admin::cluster::host_port;
+pub use self::admin::users::NewKey;
 pub use self::client::{Client, Options};
-pub use self::cluster::host_port;
-pub use self::endpoints::Source;
+pub use self::data_servers::local::{LocalBlock, LocalDataServer};
 pub use self::error::Error;
-pub use self::local::{LocalBlock, LocalDataServer};
+pub use self::meta_servers::endpoints::Source;
 pub use self::moment::Moment;
-pub use self::pages::Pages;
+pub use self::namespace::changes::MAX_OPERATIONS;
+pub use self::namespace::pages::Pages;
+pub use self::namespace::watch::Watch;
 pub use self::session::{ClusterSettings, Session};
-pub use self::users::NewKey;
-pub use self::watch::Watch;
 
 /// The result of every operation of the client.
 pub type Result<T, E = Error> = std::result::Result<T, E>;

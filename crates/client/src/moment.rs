@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use minfs_proto::clock::{STAMPS_PER_MS as PER_MS, corrected_stamp, uncorrected_ms};
+use minfs_proto::cluster::clock::{STAMPS_PER_MS as PER_MS, corrected_stamp, uncorrected_ms};
 use minfs_proto::limits::MAX_CLOCK_SKEW_MS;
-use minfs_proto::metadata;
-use minfs_proto::object_keys::VERSION_MOMENTS;
+use minfs_proto::objects::object_keys::VERSION_MOMENTS;
+use minfs_proto::transport::metadata;
 use minfs_proto::v1::{ClockCorrection, ListSnapshotsResponse, Node};
 use prost::Message;
 use tonic::metadata::MetadataMap;

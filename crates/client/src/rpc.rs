@@ -10,7 +10,7 @@ use std::any::Any;
 use std::sync::Arc;
 
 use futures::future::{BoxFuture, FutureExt};
-use minfs_proto::codec::ContractCodec;
+use minfs_proto::transport::codec::ContractCodec;
 use minfs_proto::{Rpc, admin, dfs, v1};
 use prost::Message;
 use tonic::Status;
@@ -19,7 +19,7 @@ use tonic::codegen::http::uri::PathAndQuery;
 
 use super::Result;
 use super::client::Client;
-use super::retry::OperationKind;
+use super::meta_servers::retry::OperationKind;
 
 /// A request of any type, as the function that encodes it.
 type AnyRequest = Arc<dyn Fn(&mut EncodeBuf<'_>) + Send + Sync>;
@@ -93,7 +93,7 @@ where
     Q: Message + 'static,
     A: Message + Default + 'static,
 {
-    let request: AnyRequest = Arc::new(move |buf| minfs_proto::codec::encode(&request, buf));
+    let request: AnyRequest = Arc::new(move |buf| minfs_proto::transport::codec::encode(&request, buf));
     let codec = AnyCodec(|buf| {
         let answer = ContractCodec::<Q, A>::default().decoder().decode(buf)?;
         Ok(answer.map(|answer| Box::new(answer) as AnyAnswer))

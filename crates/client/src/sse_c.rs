@@ -1,6 +1,6 @@
 //! Lets interfaces other than S3 copy objects that are encrypted with a customer-provided key (SSE-C).
 
-use minfs_proto::object_keys::{ATTRIBUTES, PART_SIZES};
+use minfs_proto::objects::object_keys::{ATTRIBUTES, PART_SIZES};
 use serde_json::{Map, Value};
 
 use crate::{AttributeChange, Node};

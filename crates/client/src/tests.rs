@@ -7,10 +7,10 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 use tonic::{Code, ConnectError, Status};
 
-use super::endpoints::leader_first;
+use super::meta_servers::endpoints::leader_first;
 use minfs_proto::dfs::MetaServerMsg;
 
-use super::retry::{AttemptOutcome, Decision, ServerRotation, backoff, classify};
+use super::meta_servers::retry::{AttemptOutcome, Decision, ServerRotation, backoff, classify};
 use super::testing::{Cluster, DeadAddress, Fault, Server, SilentAddress};
 use super::*;
 

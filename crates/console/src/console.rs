@@ -8,8 +8,8 @@ use minfs_client::Client;
 use minfs_client::files::{Files, TransferOptions};
 use minfs_client::keys::{Holder, Keys, ScopedKey, TemporaryKey};
 use minfs_client::view::FileCheck;
-use minfs_daemon::record::Recorder;
-use minfs_daemon::usable_memory::budget;
+use minfs_daemon::host::usable_memory::budget;
+use minfs_daemon::observability::record::Recorder;
 use minfs_security::{Guesses, Mode};
 use minfs_sign_on::SignOn;
 use tokio::sync::Semaphore;
@@ -52,7 +52,7 @@ impl Default for Settings {
     fn default() -> Self {
         Settings {
             s3_endpoint: None,
-            s3_port: minfs_daemon::addresses::S3,
+            s3_port: minfs_daemon::settings::addresses::S3,
             s3_root: "/".to_owned(),
             record: Recorder::default(),
             sign_on: None,

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use chrono::Local;
-use minfs_client::proto::object_keys::VERSION_MOMENTS;
+use minfs_client::proto::objects::object_keys::VERSION_MOMENTS;
 use minfs_client::proto::path::CleanPath;
 use minfs_client::{Client, Moment};
-use minfs_daemon::{times, values};
+use minfs_daemon::settings::{times, values};
 use percent_encoding::percent_decode_str;
 
 use crate::failure::{Failure, Result};

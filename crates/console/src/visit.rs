@@ -10,7 +10,7 @@ use minfs_client::Client;
 use minfs_client::files::Files;
 use minfs_client::keys::ScopedKey;
 use minfs_daemon::connections::Connection;
-use minfs_daemon::record::Author;
+use minfs_daemon::observability::record::Author;
 
 use crate::console::Console;
 use crate::failure::{Failure, Result};

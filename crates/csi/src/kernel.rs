@@ -14,8 +14,8 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use minfs_daemon::durable::with_path;
-use minfs_daemon::mounts::{self, MountInfo};
+use minfs_daemon::disk::durable::with_path;
+use minfs_daemon::host::mounts::{self, MountInfo};
 use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags, StatxFlags, open, openat2, statx};
 use rustix::mount::{
     MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_bind, mount_change, mount_remount, unmount,

@@ -39,7 +39,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use minfs_client::Client;
 use minfs_client::proto::path::CleanPath;
-use minfs_daemon::durable::{self, with_path};
+use minfs_daemon::disk::durable::{self, with_path};
 use tokio::net::{UnixListener, UnixStream};
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::Server;

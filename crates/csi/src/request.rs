@@ -86,7 +86,7 @@ pub(crate) fn hash(bytes: &[u8]) -> String {
 /// Returns whether `id` has the form of an id that the controller assigns. This excludes the controller's internal
 /// directories, whose names begin with a dot.
 pub(crate) fn is_own(id: &str) -> bool {
-    id.len() <= 128 && minfs_client::proto::object_keys::is_bucket_name(id)
+    id.len() <= 128 && minfs_client::proto::objects::object_keys::is_bucket_name(id)
 }
 
 /// Returns the id for a volume or snapshot name. A name that is not usable as an id is hashed.
@@ -190,7 +190,7 @@ pub(crate) fn options_of(capability: Option<&VolumeCapability>) -> Result<Vec<St
             ));
         }
         if name == "cache_size="
-            && let Err(why) = minfs_daemon::values::parse_bytes(&option[name.len()..])
+            && let Err(why) = minfs_daemon::settings::values::parse_bytes(&option[name.len()..])
         {
             return refused(&format!("the mount option cache_size {why}"));
         }

@@ -20,8 +20,8 @@ use std::time::Duration;
 
 use minfs_client::proto::path::CleanPath;
 use minfs_client::{Client, Token, TokenLimit};
-use minfs_daemon::durable::{self, with_path};
-use minfs_daemon::secret_files;
+use minfs_daemon::disk::durable::{self, with_path};
+use minfs_daemon::disk::secret_files;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedMutexGuard;
 use tokio::task::spawn_blocking;

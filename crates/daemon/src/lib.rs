@@ -14,32 +14,12 @@
 //! - Monitoring: [`logging`] writes the log and [`record`] the audit log. [`monitoring`] serves [`metrics`] over HTTP,
 //!   including the counts of gRPC [`calls`] and of current [`problems`].
 
-pub mod addresses;
 pub mod at_rest;
-pub mod calls;
-pub mod checksum;
 pub mod connections;
-pub mod copies;
-pub mod durable;
-pub mod free_space;
-pub mod listener;
-pub mod logging;
-pub mod metrics;
+pub mod disk;
+pub mod host;
 pub mod monitoring;
-pub mod mounts;
+pub mod observability;
 pub mod outbound;
-pub mod private;
-pub mod problems;
-pub mod record;
-pub mod secret_files;
+pub mod settings;
 pub mod shell;
-pub mod signals;
-pub mod slow_disk;
-pub mod times;
-pub mod tuning;
-pub mod usable_memory;
-pub mod values;
-pub mod yaml;
-
-#[cfg(test)]
-mod forms;

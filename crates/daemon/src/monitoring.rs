@@ -72,7 +72,7 @@ pub async fn listen(port: Option<u16>, clients: SocketAddr) -> Result<Option<Tcp
         Some(0) => Ok(None),
         Some(port) => {
             let addr = SocketAddr::new(clients.ip(), port);
-            let listener = crate::listener::bind(addr).await;
+            let listener = crate::host::listener::bind(addr).await;
             listener.map(Some).map_err(|source| ListenError { addr, source })
         }
         None => {
@@ -84,7 +84,7 @@ pub async fn listen(port: Option<u16>, clients: SocketAddr) -> Result<Option<Tcp
                 return Ok(None);
             };
             let addr = SocketAddr::new(clients.ip(), port);
-            match crate::listener::bind(addr).await {
+            match crate::host::listener::bind(addr).await {
                 Ok(listener) => Ok(Some(listener)),
                 Err(error) => {
                     log::warn!("no /metrics: cannot listen on {addr}: {error}");
@@ -151,7 +151,11 @@ async fn answer(Pages { server, connections }: &Pages, path: &str, client: IpAdd
         "/metrics" => {
             let mut registry = server.metrics().await;
             connections.register(&mut registry);
-            (StatusCode::OK, OPEN_METRICS, crate::metrics::text(&registry))
+            (
+                StatusCode::OK,
+                OPEN_METRICS,
+                crate::observability::metrics::text(&registry),
+            )
         }
         _ => (
             StatusCode::NOT_FOUND,

@@ -48,11 +48,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use minfs_daemon::logging::LoggingError;
 use minfs_daemon::monitoring::ListenError;
-use minfs_daemon::record::Recorder;
+use minfs_daemon::observability::logging::LoggingError;
+use minfs_daemon::observability::record::Recorder;
 use minfs_security::TlsError;
-use minfs_security::accounts::Owner;
+use minfs_security::callers::accounts::Owner;
 use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
@@ -63,7 +63,7 @@ use self::directory::blank::Blank;
 pub use self::settings::{Arguments, Settings};
 use self::start::start;
 
-/// The metadata files in the data directory whose [checksums](minfs_daemon::checksum) are verified at startup.
+/// The metadata files in the data directory whose [checksums](minfs_daemon::disk::checksum) are verified at startup.
 pub const SMALL_FILES: [&str; 5] = ["id", "cluster", "former-epochs", "served", "address"];
 
 /// Why a DataServer did not start.

@@ -2,11 +2,11 @@
 //! heartbeats.
 
 use futures::future::BoxFuture;
-use minfs_daemon::calls::Calls;
-use minfs_daemon::metrics::prometheus_client::metrics::gauge::ConstGauge;
-use minfs_daemon::metrics::prometheus_client::registry::{Registry, Unit};
-use minfs_daemon::metrics::{certificates, registry};
 use minfs_daemon::monitoring::Monitored;
+use minfs_daemon::observability::calls::Calls;
+use minfs_daemon::observability::metrics::prometheus_client::metrics::gauge::ConstGauge;
+use minfs_daemon::observability::metrics::prometheus_client::registry::{Registry, Unit};
+use minfs_daemon::observability::metrics::{certificates, registry};
 use minfs_security::Tls;
 use tokio::sync::watch;
 

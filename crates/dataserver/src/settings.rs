@@ -10,15 +10,15 @@ use std::time::Duration;
 use clap::Parser;
 use ipnet::IpNet;
 
-use minfs_daemon::addresses::{self, Typed, find_servers, parse_listen, parse_server};
 use minfs_daemon::at_rest::{self, AtRest};
-use minfs_daemon::logging::Logging;
-use minfs_daemon::tuning::Tuning;
-use minfs_daemon::values::{accept_home, parse_duration, parse_id};
+use minfs_daemon::observability::logging::Logging;
+use minfs_daemon::settings::addresses::{self, Typed, find_servers, parse_listen, parse_server};
+use minfs_daemon::settings::tuning::Tuning;
+use minfs_daemon::settings::values::{accept_home, parse_duration, parse_id};
 use minfs_etcd::DATA_SERVERS;
-use minfs_proto::address::HostPort;
-use minfs_security::old_clients::parse_network;
+use minfs_proto::transport::address::HostPort;
 use minfs_security::settings as security;
+use minfs_security::transport::old_clients::parse_network;
 
 /// The command line of `dataserver`.
 #[derive(Debug, Clone, Parser)]
@@ -150,7 +150,7 @@ impl Settings {
         Settings {
             id: None,
             zone: String::new(),
-            listen: SocketAddr::new(minfs_proto::address::localhost(), 0),
+            listen: SocketAddr::new(minfs_proto::transport::address::localhost(), 0),
             advertise: None,
             data_dir: data_dir.into(),
             return_to: None,
@@ -232,7 +232,7 @@ impl Arguments {
         }
         let ip = listen_ip
             .or(advertised.map(|address| address.listen_ip()))
-            .unwrap_or_else(minfs_proto::address::localhost);
+            .unwrap_or_else(minfs_proto::transport::address::localhost);
         let port = port
             .or(advertised.map(|address| address.port))
             .unwrap_or(addresses::DATA_SERVER);
@@ -240,7 +240,7 @@ impl Arguments {
             let what = "needed when --listen takes all addresses".to_owned();
             return Err(wrong("--advertise")(what));
         }
-        minfs_daemon::logging::check(&self.log_level).map_err(wrong("--log-level"))?;
+        minfs_daemon::observability::logging::check(&self.log_level).map_err(wrong("--log-level"))?;
         let security = self.security.settings(&security::Environment::read());
         let logging = Logging {
             level: self.log_level,

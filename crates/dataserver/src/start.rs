@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use minfs_client::{Client, Options, Source};
-use minfs_daemon::record::{self, Recorder};
-use minfs_security::accounts::Owner;
-use minfs_security::old_clients::OldClients;
-use minfs_security::tickets::TicketKeys;
+use minfs_daemon::observability::record::{self, Recorder};
+use minfs_security::callers::accounts::Owner;
+use minfs_security::callers::tickets::TicketKeys;
+use minfs_security::transport::old_clients::OldClients;
 use minfs_security::{Mode, Role, Tls};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
@@ -123,7 +123,9 @@ impl Startup {
         }
         let addr = settings.listen;
         let listen_error = |source| StartError::Listen { addr, source };
-        let listener = minfs_daemon::listener::bind(addr).await.map_err(listen_error)?;
+        let listener = minfs_daemon::host::listener::bind(addr)
+            .await
+            .map_err(listen_error)?;
         let local_addr = listener.local_addr().map_err(listen_error)?;
         let monitoring = minfs_daemon::monitoring::listen(settings.monitoring_port, local_addr).await?;
         let addr = advertised(&settings, local_addr);
@@ -227,7 +229,7 @@ impl Startup {
         HeartbeatSender {
             copies: self.copy_check.clone(),
             checker: service.checker.clone(),
-            log: minfs_daemon::logging::LogThrottle::new(),
+            log: minfs_daemon::observability::logging::LogThrottle::new(),
             is_copy: watch::Sender::new(None),
             served: Served::open(&self.settings.data_dir),
             is_standalone: self.standalone,
@@ -317,7 +319,7 @@ fn advertised(settings: &Settings, listening: SocketAddr) -> String {
         .advertise
         .clone()
         .unwrap_or_else(|| match listening.ip() {
-            ip if ip.is_unspecified() || ip == minfs_proto::address::localhost() => {
+            ip if ip.is_unspecified() || ip == minfs_proto::transport::address::localhost() => {
                 format!("localhost:{}", listening.port())
             }
             _ => listening.to_string(),
@@ -383,7 +385,7 @@ async fn open(
     let opened = tokio::task::spawn_blocking(move || {
         let store = BlockStore::open(&dir, reserve)?;
         for name in SMALL_FILES {
-            minfs_daemon::checksum::verify(&dir.join(name)).inspect(|warning| log::warn!("{warning}"));
+            minfs_daemon::disk::checksum::verify(&dir.join(name)).inspect(|warning| log::warn!("{warning}"));
         }
         let mut owning_cluster = OwningCluster::open(&dir)?;
         if let Some(cluster) = return_to {

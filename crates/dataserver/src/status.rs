@@ -1,6 +1,6 @@
 //! Turns the failures of a DataServer into gRPC statuses, for the services and the background tasks.
 
-use minfs_proto::causes::FailureKind;
+use minfs_proto::errors::causes::FailureKind;
 use minfs_proto::ids::{BlockId, ID_LIMIT};
 use tonic::Status;
 

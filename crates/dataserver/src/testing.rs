@@ -23,13 +23,13 @@ use tonic::{Request, Response, Status, Streaming};
 use minfs_proto::admin::admin_service_server::{AdminService, AdminServiceServer};
 use minfs_proto::admin::reports_server::{Reports, ReportsServer};
 use minfs_proto::admin::*;
+use minfs_proto::data::reports::{BlockChanges, digest_of};
+use minfs_proto::data::shards::Trailer;
 use minfs_proto::dfs::data_server_service_client::DataServerServiceClient;
 use minfs_proto::dfs::meta_server_service_server::{MetaServerService, MetaServerServiceServer};
 use minfs_proto::dfs::write_block_request::Content;
 use minfs_proto::dfs::*;
 use minfs_proto::ids::BlockId;
-use minfs_proto::reports::{BlockChanges, digest_of};
-use minfs_proto::shards::Trailer;
 use minfs_proto::v1;
 use minfs_proto::v1::file_system_server::{FileSystem, FileSystemServer};
 

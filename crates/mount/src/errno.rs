@@ -75,7 +75,7 @@ where
 #[cfg(test)]
 mod tests {
     use minfs_client::Error;
-    use minfs_client::proto::refusals;
+    use minfs_client::proto::errors::refusals;
 
     use super::*;
 

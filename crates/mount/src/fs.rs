@@ -15,21 +15,21 @@ use minfs_leases::Mode;
 use tokio::sync::Semaphore;
 
 use crate::Options;
+use crate::attributes::owners::Owners;
+use crate::attributes::probe::Probes;
 use crate::errno::Result;
 use crate::file::{File, MAX_BUFFERED, OpenFile, Prefetcher, Unlimited};
 use crate::inodes::{Address, ChildName, InodeKind, Inodes, ROOT, Tree};
 use crate::leases::Leases;
-use crate::listing::Listing;
-use crate::losses::Losses;
 use crate::metrics::Metrics;
-use crate::notices::Notices;
-use crate::offline::Contact;
-use crate::owners::Owners;
-use crate::past::Links;
-use crate::probe::Probes;
-use crate::processes::{FOR_KUBELET, ID_MAPPING, KubeletLimit};
-use crate::sessions::Sessions;
-use crate::spelling::{Spelling, UTF8_NAMES};
+use crate::names::listing::Listing;
+use crate::names::past::Links;
+use crate::names::spelling::{Spelling, UTF8_NAMES};
+use crate::requests::notices::Notices;
+use crate::requests::processes::{FOR_KUBELET, ID_MAPPING, KubeletLimit};
+use crate::servers::losses::Losses;
+use crate::servers::offline::Contact;
+use crate::servers::sessions::Sessions;
 
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -79,7 +79,7 @@ pub(crate) struct Fs {
     pub(crate) transfers: Files,
     /// The path of the mounted directory in the cluster.
     pub(crate) path: String,
-    /// Whether `.past` hides other directories that once had the same path. See [`OWN_PAST`](crate::past::OWN_PAST).
+    /// Whether `.past` hides other directories that once had the same path. See [`OWN_PAST`](crate::names::past::OWN_PAST).
     pub(crate) has_own_past: bool,
     /// Whether the mount has the option `ignore_modes`.
     pub(crate) ignores_modes: bool,
@@ -133,8 +133,8 @@ impl Fs {
         Self {
             transfers,
             path: options.path.clone(),
-            ignores_modes: options.has(crate::owners::IGNORE_MODES),
-            has_own_past: options.has(crate::past::OWN_PAST),
+            ignores_modes: options.has(crate::attributes::owners::IGNORE_MODES),
+            has_own_past: options.has(crate::names::past::OWN_PAST),
             kubelet_limit: options.has(FOR_KUBELET).then(KubeletLimit::default),
             allows_id_mapping: options.has(ID_MAPPING) || options.has(FOR_KUBELET),
             contact: owners.is_personal().then(Contact::new),

@@ -15,9 +15,9 @@ use fuser::{FileAttr, FileType, Generation};
 use minfs_client::proto::ids::ID_LIMIT;
 use minfs_client::proto::v1::Handle;
 use minfs_client::{Kind, Moment, Node, Target};
-use minfs_daemon::usable_memory::usable_memory;
+use minfs_daemon::host::usable_memory::usable_memory;
 
-use crate::exports::Forgotten;
+use crate::names::exports::Forgotten;
 
 /// The inode number that the kernel uses for the mount's root directory.
 pub(crate) const ROOT: u64 = 1;

@@ -39,34 +39,20 @@
 //! - `offline` keeps a personal mount from hanging while the servers cannot be reached.
 //! - `metrics` and `error` define the metrics and the public error type.
 
-mod acl;
 mod attributes;
 mod errno;
 mod error;
-mod exports;
 mod file;
 mod fs;
 mod inodes;
 mod kernel;
 mod leases;
-mod listing;
-mod long_names;
-mod losses;
-mod metadata;
 mod metrics;
 mod mount_point;
 mod names;
-mod notices;
-mod offline;
-mod owners;
-mod past;
-mod probe;
-mod processes;
 mod requests;
-mod sessions;
+mod servers;
 mod space;
-mod spelling;
-mod xattrs;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -78,20 +64,20 @@ use futures::future::{BoxFuture, FutureExt, join_all};
 use minfs_client::files::{Files, writes_given_up};
 use minfs_client::proto::limits::MAX_DESCRIPTION;
 use minfs_client::{Kind, Moment, Node, Reason, Session};
+use minfs_daemon::host::usable_memory::budget;
 use minfs_daemon::monitoring::Monitored;
-use minfs_daemon::usable_memory::budget;
 use tokio::sync::oneshot;
 use tokio::task::{JoinSet, spawn_blocking};
 
+use self::attributes::owners::Owners;
 pub use self::error::Error;
 use self::fs::Fs;
 use self::inodes::ROOT;
 use self::metrics::Monitor;
 use self::mount_point::refused;
 pub use self::mount_point::{Existing, Stored, run_child_if_called};
-use self::offline::BACKGROUND;
-use self::owners::Owners;
 use self::requests::Requests;
+use self::servers::offline::BACKGROUND;
 
 /// The interval of the background tasks that commit old buffered writes and evict surplus inodes.
 const TICK: Duration = Duration::from_millis(100);
@@ -195,7 +181,7 @@ pub fn mount(
         let owners = Owners::new(&options)?;
         options.allow_other |= owners.is_for_another();
         if !owners.is_personal()
-            && let Some(option) = [BACKGROUND, owners::IGNORE_MODES]
+            && let Some(option) = [BACKGROUND, attributes::owners::IGNORE_MODES]
                 .into_iter()
                 .find(|it| options.has(it))
         {
@@ -241,7 +227,7 @@ pub fn mount(
 async fn connect(fs: &Fs) -> Result<(), Error> {
     let client = fs.transfers.client();
     let root = root_of(&fs.transfers, &fs.path).await?;
-    let address = past::root_address(client, &fs.path, root.inode).await;
+    let address = names::past::root_address(client, &fs.path, root.inode).await;
     if client.moment() == Moment::PRESENT {
         fs.open_first_session().await?;
     } else {

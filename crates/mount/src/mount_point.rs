@@ -14,16 +14,16 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use fuser::{Config, Filesystem, MountOption, Session, SessionACL};
-use minfs_daemon::mounts;
+use minfs_daemon::host::mounts;
 
 pub use self::children::run_child_if_called;
 pub use self::existing::{Existing, Stored};
 use self::watchdog::Abort;
-use crate::offline::BACKGROUND;
-use crate::owners::{IGNORE_MODES, Owners};
-use crate::past::OWN_PAST;
-use crate::processes::{FOR_KUBELET, ID_MAPPING};
-use crate::spelling::UTF8_NAMES;
+use crate::attributes::owners::{IGNORE_MODES, Owners};
+use crate::names::past::OWN_PAST;
+use crate::names::spelling::UTF8_NAMES;
+use crate::requests::processes::{FOR_KUBELET, ID_MAPPING};
+use crate::servers::offline::BACKGROUND;
 use crate::{Error, Options};
 
 /// The type of a MinFS mount in the kernel's mount table.

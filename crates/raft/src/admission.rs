@@ -14,10 +14,10 @@ use minfs_daemon::connections::{
     AdmissionPolicy, ByteBudget, CallLimits, Connection, ConnectionLimits, MessageLimits, ResponseLimits,
     Tenant, UntilSent,
 };
-use minfs_daemon::record::{Author, Recorder};
-use minfs_proto::channel::MAX_FRAME;
+use minfs_daemon::observability::record::{Author, Recorder};
 use minfs_proto::grpc_timeout;
-use minfs_security::accounts::{Account, OWNER_ONLY};
+use minfs_proto::transport::channel::MAX_FRAME;
+use minfs_security::callers::accounts::{Account, OWNER_ONLY};
 use minfs_security::{Identity as Caller, Mode, Role};
 use tokio::sync::Semaphore;
 use tonic::Status;

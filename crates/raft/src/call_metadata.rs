@@ -5,7 +5,7 @@
 //!
 //! Invariant: a node executes no call for another cluster, and none for an earlier incarnation of itself.
 
-use minfs_proto::metadata::{CLUSTER, FROM, TARGET};
+use minfs_proto::transport::metadata::{CLUSTER, FROM, TARGET};
 use tonic::Status;
 use tonic::codegen::http::HeaderMap;
 use tonic::metadata::{MetadataMap, MetadataValue};

@@ -1,7 +1,7 @@
 //! Connections to other MetaServers, by the name of the peer.
 //!
 //! The clients of both peer services take their channels here. Addresses can change while the node runs, so each connect
-//! looks the address up, and nothing else stores one. That is why `minfs_proto::channel`, which has one connection for
+//! looks the address up, and nothing else stores one. That is why `minfs_proto::transport::channel`, which has one connection for
 //! each address, is not used here.
 //!
 //! Invariants: an urgent message never queues behind a large one, because each [`ConnectionClass`] has its own
@@ -18,7 +18,7 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use hyper_util::rt::TokioIo;
 use minfs_net::dial;
-use minfs_proto::address::HostPort;
+use minfs_proto::transport::address::HostPort;
 use minfs_security::{Expected, Role, Stream, Tls};
 use tokio::io::{AsyncRead, Join, ReadBuf, ReadHalf, WriteHalf};
 use tokio::time::timeout;

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use actix::{Message, Recipient};
-use minfs_proto::metadata::CLOCK;
+use minfs_proto::transport::metadata::CLOCK;
 use minfs_state::domain::state::CLOCK_TOLERANCE_MS;
 use tokio::sync::watch;
 use tonic::metadata::MetadataMap;

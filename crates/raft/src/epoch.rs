@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use minfs_proto::cluster_id::FIRST_UNIQUE_EPOCH;
+use minfs_proto::cluster::cluster_id::FIRST_UNIQUE_EPOCH;
 use minfs_state::domain::blocks::epoch;
 use minfs_state::domain::command::{Command, UpkeepOp};
 use minfs_state::domain::state::Counters;

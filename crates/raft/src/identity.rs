@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::UNIX_EPOCH;
 use std::{fmt, io};
 
-use minfs_daemon::durable::{self, DirectoryLock};
+use minfs_daemon::disk::durable::{self, DirectoryLock};
 use minfs_state::encoding::OtherFormat;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -181,7 +181,10 @@ struct Inner {
 
 /// Restricts the permissions of a MetaServer's data directory, so that other OS accounts cannot access it.
 pub fn close_data_directory(dir: &Path) {
-    minfs_daemon::private::close_data_directory(dir, &["lock", "raft", "lmdb", "restoring", "backup-place"]);
+    minfs_daemon::disk::private::close_data_directory(
+        dir,
+        &["lock", "raft", "lmdb", "restoring", "backup-place"],
+    );
 }
 
 impl Identity {

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use minfs_daemon::durable;
+use minfs_daemon::disk::durable;
 use tokio::time::{Instant, sleep_until};
 
 use super::server::Raft;

@@ -14,8 +14,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures::{Stream, StreamExt};
-use minfs_proto::metadata::{HEARTBEATS, LEASE};
 use minfs_proto::raft as pb;
+use minfs_proto::transport::metadata::{HEARTBEATS, LEASE};
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::storage::StateReader;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
@@ -188,7 +188,7 @@ impl PeerClient {
             .as_ref()
             .map(|state| state.read(|view| view.counters()));
         if counters.is_some_and(|read| read.is_ok_and(|it| it.encryption_required)) {
-            let name = minfs_proto::metadata::ENCRYPTION_REQUIRED;
+            let name = minfs_proto::transport::metadata::ENCRYPTION_REQUIRED;
             request.metadata_mut().insert(name, 1.into());
         }
         Ok(request)

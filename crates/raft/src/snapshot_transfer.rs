@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt};
-use minfs_daemon::durable::with_path;
+use minfs_daemon::disk::durable::with_path;
 use minfs_proto::raft as pb;
 use minfs_state::background::{FLUSH_BYTES, pause_after};
 use tokio::fs::File;

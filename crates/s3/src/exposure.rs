@@ -1,6 +1,6 @@
 //! Finds the paths that a restore from the history would make publicly accessible through S3.
 
-use minfs_client::proto::object_keys::RESTORING;
+use minfs_client::proto::objects::object_keys::RESTORING;
 use minfs_client::tree::{Action, Step, is_folder};
 use minfs_client::{Client, Kind, Moment};
 use xxhash_rust::xxh3::xxh3_64;

@@ -2,13 +2,13 @@
 
 use futures::executor::block_on;
 use futures::{TryStreamExt, stream};
-use minfs_client::proto::object_keys::{ATTRIBUTES, PART_SIZES};
+use minfs_client::proto::objects::object_keys::{ATTRIBUTES, PART_SIZES};
 use minfs_client::{Kind, Node};
 use s3s::dto::BucketLifecycleConfiguration;
 use s3s::xml::{Deserialize, Deserializer};
 
-use crate::handlers::configuration::translated;
-use crate::handlers::properties::{headers_of, metadata_in};
+use crate::handlers::buckets::configuration::translated;
+use crate::handlers::objects::properties::{headers_of, metadata_in};
 use crate::http::form::Form;
 use crate::http::operations::LIFECYCLE_ELEMENTS;
 use crate::http::xml::plain_xml;
@@ -17,9 +17,9 @@ use crate::policy::actions::Action;
 use crate::policy::conditions::Fact;
 use crate::policy::document::{Policy, Question, Statement};
 use crate::store::attributes::{Attributes, MAX_PARTS, etag_of};
-use crate::store::rules::{DAY_MS, Expiration, RawRules, Rule};
+use crate::store::multipart::uploads::{UPLOAD, Upload};
+use crate::store::settings::rules::{DAY_MS, Expiration, RawRules, Rule};
 use crate::store::settings::{BucketSettings, bucket_attributes};
-use crate::store::uploads::{UPLOAD, Upload};
 
 type Target = fn(&[u8]);
 

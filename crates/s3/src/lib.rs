@@ -25,7 +25,7 @@
 //! 12. [`import`]: copies buckets from another S3 server, for `minfs import`
 //! 13. `fuzzing`: the fuzz targets, which are not compiled into any server
 //!
-//! [`object_keys`](minfs_client::proto::object_keys) explains how object keys map to paths.
+//! [`object_keys`](minfs_client::proto::objects::object_keys) explains how object keys map to paths.
 
 mod events;
 pub mod exposure;
@@ -52,7 +52,7 @@ pub use ipnet::IpNet;
 use minfs_client::Client;
 use minfs_client::files::{Files, TransferOptions};
 pub use minfs_client::keys::{self, ClusterKeys, Key, Keys, OneKey};
-pub use minfs_client::proto::object_keys::is_bucket_name;
+pub use minfs_client::proto::objects::object_keys::is_bucket_name;
 use tokio::net::TcpListener;
 
 pub use self::events::may_be_partial;
@@ -61,9 +61,9 @@ use self::http::gateway::Gateway;
 use self::http::guard::Guard;
 pub use self::settings::Settings;
 pub use self::store::attributes::Described;
-pub use self::store::delete::EVENTS;
-pub use self::store::known::KNOWN_FOR;
+pub use self::store::changes::delete::EVENTS;
 use self::store::session::Store;
+pub use self::store::settings::known::KNOWN_FOR;
 
 /// The unit in which the memory for content is counted, in bytes.
 const MEMORY_UNIT: u64 = 64 << 10;
@@ -121,7 +121,7 @@ pub struct Extras {
     /// The webhooks to which buckets can send events.
     pub webhooks: Arc<Webhooks>,
     /// The problems that occurred while the gateway was starting. The metrics report them.
-    pub problems: minfs_daemon::problems::Problems,
+    pub problems: minfs_daemon::observability::problems::Problems,
 }
 
 /// Serves S3 like [`serve`], with the optional features in `extras`.

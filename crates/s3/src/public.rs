@@ -4,7 +4,7 @@
 //! Making a path public or private edits the bucket's policy. So S3 clients see the same setting, and can change it
 //! too.
 
-use minfs_client::proto::object_keys::{is_bucket_name, key_of};
+use minfs_client::proto::objects::object_keys::{is_bucket_name, key_of};
 use minfs_client::proto::v1::ListObjectsRequest;
 use minfs_client::{Client, Error, Kind, Node, Result};
 use serde::Serialize;
@@ -17,9 +17,9 @@ use crate::policy::conditions::{ConditionKey, Fact};
 use crate::policy::document::{ARN, Policy, Question, Statement, VERSION, list_of};
 use crate::store::access;
 use crate::store::attributes::Attributes;
-use crate::store::known::KNOWN_FOR;
 use crate::store::session::TRIES;
 use crate::store::settings::Versioning;
+use crate::store::settings::known::KNOWN_FOR;
 
 /// The id of the policy statement to which [`Bucket::switch`] adds the public paths.
 const SID: &str = "MinfsPublic";

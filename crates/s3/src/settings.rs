@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use minfs_daemon::record::Recorder;
-use minfs_daemon::usable_memory::budget;
+use minfs_daemon::host::usable_memory::budget;
+use minfs_daemon::observability::record::Recorder;
 
 /// The AWS region that S3 clients assume by default.
 pub(crate) const DEFAULT_REGION: &str = "us-east-1";

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use minfs_client::proto::object_keys::{LIFECYCLE, NOTIFICATION};
+use minfs_client::proto::objects::object_keys::{LIFECYCLE, NOTIFICATION};
 use minfs_client::proto::v1::BucketLock;
 use minfs_client::{AttributeChange, Node, Operation};
-use minfs_daemon::yaml::Document;
+use minfs_daemon::settings::yaml::Document;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -17,8 +17,8 @@ use crate::policy::actions::Action;
 use crate::policy::document::Policy;
 pub use crate::policy::quirks::Quirk;
 use crate::store::directories::set_attributes;
-use crate::store::packed_rules::PackedRules;
-use crate::store::rules::{Expiration, Filter, MAX_RULES, RawRules};
+use crate::store::settings::packed_rules::PackedRules;
+use crate::store::settings::rules::{Expiration, Filter, MAX_RULES, RawRules};
 use crate::store::settings::{BucketSettings, Versioning};
 use crate::store::{access, buckets};
 

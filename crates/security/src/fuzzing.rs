@@ -1,6 +1,6 @@
 //! The fuzz targets of this crate. `minfs::fuzzing` explains them.
 
-use crate::tickets::{Operation, TicketKeys, TicketOffice, WriteLimit, ticket_to_write};
+use crate::callers::tickets::{Operation, TicketKeys, TicketOffice, WriteLimit, ticket_to_write};
 use crate::{Token, TokenLimit};
 
 type Target = fn(&[u8]);
@@ -33,7 +33,7 @@ fn ticket(data: &[u8]) {
     let keys = TicketKeys::needed();
     keys.replace(office.keys_for("ds-1"));
     let signers = ["ds-1", "ds-2"].map(|id| office.key(id, period).expect("the office has a secret"));
-    let real = crate::tickets::ticket(&[Operation::Read], BLOCK, period, &signers);
+    let real = crate::callers::tickets::ticket(&[Operation::Read], BLOCK, period, &signers);
     assert!(keys.check(&real, Operation::Read, BLOCK).is_ok());
     for (ticket, may_read) in [(data.to_vec(), false), (changed(&real, data), true)] {
         for operation in [Operation::Read, Operation::Write, Operation::Delete] {

@@ -11,49 +11,30 @@
 //!
 //! Operators should read `docs/guides/security.md`.
 
-pub mod accounts;
-mod authority;
-pub mod ca_bundle;
-mod certificates;
-mod channel;
+pub mod callers;
 pub mod cipher;
-mod foreign;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
-mod guesses;
-mod hosts;
-mod https;
-mod identity;
-pub mod old_clients;
-mod own_authority;
-mod process;
-mod public_certificate;
-pub mod relay;
-mod revocation;
+pub mod pki;
 mod secrets;
 pub mod settings;
-mod stream;
 #[cfg(test)]
 mod tests;
-pub mod tickets;
-mod tls;
-mod token;
-mod trust;
-mod verifier;
+pub mod transport;
 
-pub use authority::{Authority, IssueError};
-pub use certificates::TlsError;
-pub use channel::{Channels, is_refusal, refuses_http2, with_root_cause};
-pub use foreign::client_trusting;
-pub use guesses::Guesses;
-pub use https::Https;
-pub use identity::{Identity, Role};
-pub use own_authority::{OwnAuthority, OwnCertificate};
-pub use process::{act_as_process, is_this_process, this_process};
-pub use public_certificate::PublicCertificate;
-pub use revocation::Revoked;
+pub use callers::guesses::Guesses;
+pub use callers::process::{act_as_process, is_this_process, this_process};
+pub use callers::token::{NotAToken, Token, TokenError, TokenLimit, from_hex, hex};
+pub use pki::authority::{Authority, IssueError};
+pub use pki::certificates::TlsError;
+pub use pki::identity::{Identity, Role};
+pub use pki::own_authority::{OwnAuthority, OwnCertificate};
+pub use pki::public_certificate::PublicCertificate;
+pub use pki::revocation::Revoked;
 pub use secrets::{Secrets, SecretsError};
 pub use settings::{Mode, Settings};
-pub use stream::Stream;
-pub use tls::{Caller, Expected, Tls};
-pub use token::{NotAToken, Token, TokenError, TokenLimit, from_hex, hex};
+pub use transport::channel::{Channels, is_refusal, refuses_http2, with_root_cause};
+pub use transport::foreign::client_trusting;
+pub use transport::https::Https;
+pub use transport::stream::Stream;
+pub use transport::tls::{Caller, Expected, Tls};

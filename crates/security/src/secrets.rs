@@ -13,7 +13,7 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
 
-use crate::tickets::SECRET;
+use crate::callers::tickets::SECRET;
 
 /// The length of `secrets.key` in bytes.
 const KEY_LEN: usize = 32;

@@ -10,7 +10,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use futures::future::BoxFuture;
 use minfs_client::keys::Holder;
-use minfs_daemon::yaml::Secret;
+use minfs_daemon::settings::yaml::Secret;
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use minfs_client::proto::limits::check_user_name;
 use minfs_daemon::outbound;
-use minfs_daemon::values::parse_duration;
-use minfs_daemon::yaml::{self, Secret};
+use minfs_daemon::settings::values::parse_duration;
+use minfs_daemon::settings::yaml::{self, Secret};
 use serde::Deserialize;
 
 use crate::SignOn;

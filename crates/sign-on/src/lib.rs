@@ -33,9 +33,9 @@ use futures::future::BoxFuture;
 pub use minfs_client::keys::is_person;
 use minfs_client::keys::{Holder, Rules, TemporaryKey, now_seconds};
 use minfs_client::proto::admin::{SetSignOnRulesRequest, SignInRequest, SignOnRules};
-use minfs_client::proto::metadata::GATEWAY_ITSELF;
+use minfs_client::proto::transport::metadata::GATEWAY_ITSELF;
 use minfs_client::{Client, Error, NewKey};
-use minfs_daemon::record::{AuditEvent, Author, Recorder};
+use minfs_daemon::observability::record::{AuditEvent, Author, Recorder};
 use serde_json::{Map, Value};
 use tokio::sync::OnceCell;
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
 use minfs_daemon::outbound;
-use minfs_daemon::yaml::Secret;
+use minfs_daemon::settings::yaml::Secret;
 use reqwest::{RequestBuilder, Url};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;

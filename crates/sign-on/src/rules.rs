@@ -7,7 +7,7 @@ use minfs_client::grants::Grants;
 use minfs_client::proto::admin::{ClaimCondition, SignOnProvider, SignOnRule};
 use minfs_client::proto::limits::check_user_name;
 use minfs_client::proto::sign_on::{USERINFO, tag_of_hash};
-use minfs_daemon::yaml::{Document, Untyped};
+use minfs_daemon::settings::yaml::{Document, Untyped};
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use serde_json::Value;

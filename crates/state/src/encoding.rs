@@ -8,9 +8,9 @@
 //! Encoding cannot fail. Decoding validates all input and normalizes paths again, and each error says what is wrong.
 
 use bytes::Bytes;
+use minfs_proto::data::shards::Scheme;
 use minfs_proto::ids::{BlockId, ServerId};
 use minfs_proto::raft as pb;
-use minfs_proto::shards::Scheme;
 use prost::Message;
 
 use crate::domain::command::{Command, Op, UpkeepOp};

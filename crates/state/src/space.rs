@@ -19,7 +19,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use minfs_daemon::free_space::{FreeSpace, NEEDED_INODES, lack_of_inodes};
+use minfs_daemon::disk::free_space::{FreeSpace, NEEDED_INODES, lack_of_inodes};
 use tokio::sync::watch;
 
 use crate::storage::StateReader;

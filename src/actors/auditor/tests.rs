@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 
 use futures::FutureExt;
-use minfs_proto::state_hash::StateHash;
+use minfs_proto::cluster::state_hash::StateHash;
 use minfs_state::storage::Storage;
 use minfs_state::storage::testing::{command_at, log_record, storage_options};
 use tempfile::TempDir;

@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 
 use actix::fut::{self, ActorFutureExt, WrapFuture};
 use actix::{Context, Handler, ResponseActFuture};
-use minfs_daemon::copies::KEEP_DISK;
-use minfs_proto::heartbeat::{id_awaited, id_conflict};
+use minfs_daemon::disk::copies::KEEP_DISK;
+use minfs_proto::data::heartbeat::{id_awaited, id_conflict};
 use minfs_proto::ids::{BlockId, ID_LIMIT};
 use minfs_state::domain::command::{Refusal, UpkeepOp};
 use minfs_state::domain::state::{ALL_OWN, DataServer};

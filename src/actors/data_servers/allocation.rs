@@ -27,8 +27,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use minfs_proto::blocks::QUORUM;
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::ServerId;
-use minfs_proto::refusals;
 use minfs_proto::v1::Wishes;
 use minfs_raft::clock::Clock;
 use minfs_state::domain::blocks::failure_domains::{DISK_ZONE, FailureDomains, places, spread};

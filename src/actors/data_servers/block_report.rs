@@ -9,7 +9,7 @@
 //! # The idea
 //!
 //! Each report contains the blocks that changed, and a *digest* of all blocks on the DataServer
-//! ([`minfs_proto::reports`]). The digest is a wrapping sum of one hash per block, so adding or removing a block
+//! ([`minfs_proto::data::reports`]). The digest is a wrapping sum of one hash per block, so adding or removing a block
 //! updates it in constant time. The leader applies the changes to its list, and compares the two digests. If they are
 //! equal, the DataServer is *in step*.
 //!
@@ -38,8 +38,8 @@
 //! The digest shows that the lists differ, but not where. So one lost change can cost a transfer of the whole list. In
 //! return, a lost report, a restart and a new leader are all handled by the same mechanism.
 
-use minfs_proto::heartbeat::BlockIds;
-use minfs_proto::reports::{BlockChanges, digest_of};
+use minfs_proto::data::heartbeat::BlockIds;
+use minfs_proto::data::reports::{BlockChanges, digest_of};
 use minfs_state::domain::upkeep::block_set::BlockSet;
 
 /// The blocks that a DataServer has reported. A clone is cheap.

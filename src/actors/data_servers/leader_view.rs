@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
+use minfs_proto::data::reports::BlockChanges;
 use minfs_proto::ids::{BlockId, ServerId};
-use minfs_proto::reports::BlockChanges;
 use minfs_state::domain::upkeep::block_set::BlockSet;
 use tokio::sync::watch;
 

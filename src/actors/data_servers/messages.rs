@@ -5,9 +5,9 @@ use std::time::Instant;
 
 use actix::Message;
 use minfs_proto::admin::Encryption;
-use minfs_proto::heartbeat::BlockIds;
+use minfs_proto::data::heartbeat::BlockIds;
+use minfs_proto::data::reports::BlockChanges;
 use minfs_proto::ids::{BlockId, ServerId};
-use minfs_proto::reports::BlockChanges;
 use minfs_state::domain::blocks::failure_domains::places;
 use minfs_state::domain::command::Refusal;
 use minfs_state::domain::state::{ServerMode, ServerStatus};

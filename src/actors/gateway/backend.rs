@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use minfs_daemon::connections::{Encoded, FairBudget, Share, UNCOUNTED};
-use minfs_daemon::logging::LogThrottle;
-use minfs_daemon::usable_memory::budget;
+use minfs_daemon::host::usable_memory::budget;
+use minfs_daemon::observability::logging::LogThrottle;
 use minfs_raft::clock::Clock;
 use minfs_raft::types::Node;
 use minfs_security::{Guesses, Secrets};
@@ -17,16 +17,16 @@ use tokio::time::timeout_at;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
-use super::about::About;
+use super::audit::about::About;
 use super::call::Call;
 
-use super::leadership::Leadership;
 use super::leases::Recaller;
 use super::neighbours::GatewayNeighbours;
+use super::routing::leadership::Leadership;
 
-use super::outage::LeaderOutage;
-use super::record::{self, DONE, Trace};
+use super::audit::record::{self, DONE, Trace};
 use super::rights::Rule;
+use super::routing::outage::LeaderOutage;
 use super::scanner::Scanner;
 use super::settings::GatewaySettings;
 use super::slow::SlowRequests;
@@ -156,7 +156,7 @@ impl Backend {
             let value = MetadataValue::from_bytes(&prost::Message::encode_to_vec(correction));
             response
                 .metadata_mut()
-                .append_bin(minfs_proto::metadata::CORRECTION, value);
+                .append_bin(minfs_proto::transport::metadata::CORRECTION, value);
         }
         response
     }

@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use minfs_daemon::connections::{Connection, Tenant};
-use minfs_daemon::record::{AuditEvent, Author};
+use minfs_daemon::observability::record::{AuditEvent, Author};
 use minfs_proto::ids::InodeId;
-use minfs_proto::metadata;
+use minfs_proto::transport::metadata;
 use minfs_raft::clock::Clock;
-use minfs_security::old_clients::FromOldClient;
+use minfs_security::transport::old_clients::FromOldClient;
 use minfs_state::domain::command::{Caller, Refusal, RequestId, Subject};
 use minfs_state::domain::state::SessionId;
 use tonic::Request;
@@ -21,7 +21,7 @@ use tonic::codegen::http::{HeaderMap, HeaderValue};
 use tonic::metadata::MetadataMap;
 use tonic::transport::server::TcpConnectInfo;
 
-use super::record::Trace;
+use super::audit::record::Trace;
 use super::rights::{Reader, Rule};
 use super::slow::{CoarseTime, SlowRequests, Wait, Waits};
 

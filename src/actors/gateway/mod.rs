@@ -23,9 +23,9 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use futures::FutureExt;
-use minfs_daemon::calls::Calls;
 use minfs_daemon::connections::Threads;
-use minfs_security::old_clients::OldClients;
+use minfs_daemon::observability::calls::Calls;
+use minfs_security::transport::old_clients::OldClients;
 use minfs_state::storage::StateReader;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -36,28 +36,20 @@ use tonic_health::server::HealthReporter;
 
 use crate::raft_node::messages::LeadershipChanged;
 
-mod about;
-mod admission;
-mod allocations;
+mod access;
+mod audit;
 mod backend;
-mod by_policy;
+mod blocks;
 mod call;
 mod contract;
-mod copies;
 mod files;
-mod guard;
-mod heartbeats;
-mod leadership;
 mod leases;
-mod locator;
-mod lowering;
 pub mod messages;
 mod neighbours;
-mod offers;
 mod operators;
-mod outage;
-mod record;
+mod reports;
 mod rights;
+mod routing;
 mod scanner;
 mod server;
 mod settings;
@@ -67,7 +59,7 @@ mod status;
 mod tests;
 
 use backend::Backend;
-pub(crate) use locator::Locator;
+pub(crate) use blocks::locator::Locator;
 use messages::Stop;
 pub use neighbours::{
     AuditorClient, GatewayNeighbours, MembershipClient, RaftNodeClient, RegistryClient, SchedulerClient,
@@ -76,8 +68,8 @@ pub use neighbours::{
 pub use server::count_calls;
 pub use settings::{GatewaySettings, Security};
 
-pub use self::copies::lacks_position;
-pub use self::guard::owner_of;
+pub use self::access::guard::owner_of;
+pub use self::reports::copies::lacks_position;
 
 /// The actor that starts and stops the gRPC server, and keeps its health status up to date.
 pub struct GatewayActor {

@@ -1,7 +1,7 @@
 //! Defines the right that each RPC requires. [`rule_of`] is the table, and `docs/reference/access-control.md` presents
 //! it for users.
 //!
-//! A new RPC does not compile until it is added here. [`guard`](super::guard) enforces the rules that need only an
+//! A new RPC does not compile until it is added here. [`guard`](super::access::guard) enforces the rules that need only an
 //! identity or a right on `/`. A right on a particular path is checked against the same state that serves the request:
 //! for a change when it is applied, and for a read by a [`Reader`].
 

@@ -5,27 +5,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{OptionFuture, join};
-use minfs_daemon::calls::{Calls, Measured};
 use minfs_daemon::connections::{
     ConnectionLimits, FairBudget, Grpc, Limited, Port, ResponseLimits, Routes, Threads, reflection,
 };
-use minfs_daemon::usable_memory::budget;
+use minfs_daemon::host::usable_memory::budget;
+use minfs_daemon::observability::calls::{Calls, Measured};
 use minfs_proto::DESCRIPTORS;
 use minfs_proto::admin::admin_service_server::AdminServiceServer;
 use minfs_proto::admin::reports_server::ReportsServer;
 use minfs_proto::dfs::meta_server_service_server::MetaServerServiceServer;
 use minfs_proto::v1::file_system_server::FileSystemServer;
-use minfs_security::old_clients::OldClients;
+use minfs_security::transport::old_clients::OldClients;
 use tokio::net::TcpListener;
 use tonic::server::NamedService;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::{HealthReporter, HealthService};
 
-use super::admission::{ClientAdmission, MAX_REQUEST_BYTES};
+use super::access::admission::{ClientAdmission, MAX_REQUEST_BYTES};
+use super::access::guard::Guarded;
 use super::backend::Backend;
 use super::contract::MetaService;
 use super::files::{self, FileService};
-use super::guard::Guarded;
 use super::operators::OperatorService;
 
 /// The tonic server type of the service for old clients.

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use minfs_daemon::connections::{Capacity, ConnectionMetrics};
-use minfs_daemon::record::Recorder;
-use minfs_security::old_clients::OldClients;
-use minfs_security::tickets::TicketOffice;
+use minfs_daemon::observability::record::Recorder;
+use minfs_security::callers::tickets::TicketOffice;
+use minfs_security::transport::old_clients::OldClients;
 use minfs_security::{Secrets, Tls};
 
 /// The settings of the gateway.

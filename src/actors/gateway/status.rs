@@ -12,13 +12,14 @@ use std::fmt;
 use std::time::Duration;
 
 use minfs_daemon::connections::Exhausted;
-use minfs_proto::causes::FailureKind;
+use minfs_proto::data::heartbeat::LACKS_SERVED_STATE;
 use minfs_proto::dfs::SimpleResponse;
-use minfs_proto::heartbeat::LACKS_SERVED_STATE;
+use minfs_proto::errors::causes::FailureKind;
 use minfs_proto::path::InvalidPath;
-use minfs_proto::{metadata, v1};
+use minfs_proto::transport::metadata;
+use minfs_proto::v1;
 use minfs_security::SecretsError;
-use minfs_security::old_clients::address_for_old_clients;
+use minfs_security::transport::old_clients::address_for_old_clients;
 use minfs_state::domain::command::{Outcome, Refusal, RefusalKind};
 use minfs_state::storage::StorageError;
 use tonic::metadata::MetadataValue;

@@ -14,11 +14,11 @@ use std::time::Duration;
 use std::{fs, io};
 
 use futures::future::join_all;
-use minfs_daemon::copies::{self, KEEP_DISK, PROBE_TIMEOUT, Probe};
-use minfs_daemon::durable;
-use minfs_daemon::logging::LogThrottle;
-use minfs_proto::address::HostPort;
+use minfs_daemon::disk::copies::{self, KEEP_DISK, PROBE_TIMEOUT, Probe};
+use minfs_daemon::disk::durable;
+use minfs_daemon::observability::logging::LogThrottle;
 use minfs_proto::raft::CheckCopyRequest;
+use minfs_proto::transport::address::HostPort;
 use minfs_raft::server::Raft;
 use minfs_raft::types::{Node, NodeId};
 use openraft::async_runtime::watch::WatchReceiver;

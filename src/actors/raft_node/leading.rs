@@ -4,7 +4,7 @@
 //! enters the log.
 
 use actix::prelude::*;
-use minfs_proto::refusals;
+use minfs_proto::errors::refusals;
 use minfs_proto::v1::Wishes;
 use minfs_raft::types::{Batch, BatchOutcome};
 use minfs_state::domain::blocks::placement::MIN_CODED_BYTES;

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
-use minfs_daemon::copies::{PROBE_TIMEOUT, Probe, probe};
-use minfs_proto::metadata::MEMBER_OF;
+use minfs_daemon::disk::copies::{PROBE_TIMEOUT, Probe, probe};
 use minfs_proto::raft as pb;
 use minfs_proto::raft::peer_service_client::PeerServiceClient;
+use minfs_proto::transport::metadata::MEMBER_OF;
 use minfs_raft::call_metadata::stamp;
 use minfs_raft::channels::{Channels, ConnectionClass, MAX_MESSAGE_BYTES};
 use minfs_raft::identity::{ClusterId, Identity};
@@ -268,7 +268,8 @@ fn client_on(channel: Channel) -> PeerServiceClient<Channel> {
 }
 
 fn client_at(tls: &Tls, address: &str) -> Result<PeerServiceClient<Channel>, PeerError> {
-    let endpoint = minfs_proto::channel::endpoint(address).map_err(|error| PeerError(error.to_string()))?;
+    let endpoint =
+        minfs_proto::transport::channel::endpoint(address).map_err(|error| PeerError(error.to_string()))?;
     Ok(client_on(tls.connect_lazy(&endpoint, Role::MetaServer)))
 }
 

@@ -8,7 +8,7 @@
 
 use std::time::{Duration, Instant};
 
-use minfs_daemon::logging::LogThrottle;
+use minfs_daemon::observability::logging::LogThrottle;
 use minfs_raft::log_store::LogStore;
 use minfs_raft::server::Raft;
 use minfs_state::space::{Level, SpaceStatus, SpaceWatch, mebibytes};

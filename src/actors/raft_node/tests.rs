@@ -447,7 +447,7 @@ async fn a_follower_returns_the_leaders_refusal() {
     let mut fixture = fixture(ReadMode::Linearizable);
     fixture.follow(1, Some("meta-2")).await;
     let answer = fixture.propose(allocate("/a"));
-    let refusal = Refusal::from(minfs_proto::refusals::too_few_healthy(3, 2));
+    let refusal = Refusal::from(minfs_proto::errors::refusals::too_few_healthy(3, 2));
     let forward = next(&mut fixture.forwards).await;
     forward
         .result
@@ -484,7 +484,7 @@ async fn a_forwarded_request_is_not_forwarded_again() {
 #[actix::test]
 async fn the_leader_plans_an_allocation_or_refuses_it() {
     let mut fixture = leading().await;
-    let refusal = Refusal::from(minfs_proto::refusals::too_few_healthy(1, 0));
+    let refusal = Refusal::from(minfs_proto::errors::refusals::too_few_healthy(1, 0));
     assert_eq!(
         fixture.propose(allocate("/a")).await,
         Err(ProposeError::Refused(refusal))

@@ -4,7 +4,7 @@
 //! Clients find the address by searching for the text `"addr":"`. So a record is compact JSON with its fields in a
 //! fixed order, and clearing another node's `is_leader` leaves all other bytes unchanged.
 
-use minfs_proto::address::{HostPort, InvalidAddress};
+use minfs_proto::transport::address::{HostPort, InvalidAddress};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 

@@ -10,7 +10,7 @@ use std::convert::Infallible;
 use actix::WeakAddr;
 use chrono::{SecondsFormat, Utc};
 use minfs_etcd::{KeyEvent, Link, META_SERVERS};
-use minfs_security::old_clients::address_for_old_clients;
+use minfs_security::transport::old_clients::address_for_old_clients;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
 

@@ -13,7 +13,7 @@ use minfs_client::files::{Arbiter, FileChecksum};
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
 use minfs_proto::path::CleanPath;
 use minfs_proto::v1::Block;
-use minfs_security::tickets::Operation;
+use minfs_security::callers::tickets::Operation;
 use minfs_state::domain::blocks::checksums::ChecksumReader;
 use minfs_state::domain::history::kept_files::{Position, Walk};
 use minfs_state::domain::state::{Entry, EntryKind, Seal};

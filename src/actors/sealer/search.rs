@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use minfs_proto::ids::BlockId;
 use minfs_proto::v1::Block;
-use minfs_security::tickets::{Operation, TicketOffice, ticket};
+use minfs_security::callers::tickets::{Operation, TicketOffice, ticket};
 use minfs_state::domain::blocks::checksums::ChecksumReader;
 use minfs_state::domain::blocks::replicas::replicas_of;
 use minfs_state::domain::state::UsedRun;

@@ -91,7 +91,7 @@ async fn a_backup_gets_the_state_as_it_was_at_its_snapshot() {
     let other = TempDir::new().unwrap();
     let mut storage = Storage::open(&storage_options(other.path(), MAP_SIZE)).unwrap();
     let mut records = Vec::new();
-    let collect = |(table, key, value): minfs_proto::state_hash::Record<'_>| {
+    let collect = |(table, key, value): minfs_proto::cluster::state_hash::Record<'_>| {
         records.push((table, key.to_vec(), value.to_vec()));
         Ok(true)
     };

@@ -20,8 +20,9 @@ use std::time::{Duration, Instant};
 
 use minfs_client::view::Shortage;
 use minfs_client::{Client, Options, Source};
-use minfs_daemon::tuning::Tuning;
-use minfs_daemon::{at_rest, durable};
+use minfs_daemon::at_rest;
+use minfs_daemon::disk::durable;
+use minfs_daemon::settings::tuning::Tuning;
 use minfs_dataserver::DataServer;
 use minfs_proto::admin::Role;
 use minfs_proto::ids::BlockId;

@@ -9,7 +9,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use minfs_daemon::at_rest::disk_of;
-use minfs_security::accounts::Owner;
+use minfs_security::callers::accounts::Owner;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep_until, timeout};

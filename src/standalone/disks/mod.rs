@@ -38,9 +38,9 @@ use std::time::Duration;
 
 use minfs_cli::{ServerArguments, Startup};
 use minfs_client::{Client, Options, Source};
-use minfs_daemon::logging::{self, Logging};
-use minfs_daemon::problems::Problems;
-use minfs_daemon::tuning::Tuning;
+use minfs_daemon::observability::logging::{self, Logging};
+use minfs_daemon::observability::problems::Problems;
+use minfs_daemon::settings::tuning::Tuning;
 use minfs_proto::admin::Condition;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;

@@ -10,8 +10,10 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use minfs_cli::NEW_DISK;
-use minfs_daemon::{at_rest, checksum, durable, mounts};
-use minfs_proto::address::HostPort;
+use minfs_daemon::at_rest;
+use minfs_daemon::disk::{checksum, durable};
+use minfs_daemon::host::mounts;
+use minfs_proto::transport::address::HostPort;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use xxhash_rust::xxh3::xxh3_64;
@@ -101,7 +103,7 @@ impl Disk {
     pub fn data_addr(&self) -> String {
         format!(
             "localhost:{}",
-            minfs_daemon::addresses::data_port_beside(&self.grpc_addr)
+            minfs_daemon::settings::addresses::data_port_beside(&self.grpc_addr)
         )
     }
 }

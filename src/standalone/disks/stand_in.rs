@@ -9,10 +9,10 @@
 use std::io;
 use std::time::Duration;
 
-use minfs_daemon::listener;
-use minfs_proto::address::{HostPort, localhost};
-use minfs_proto::metadata;
-use minfs_security::accounts::{Account, Owner};
+use minfs_daemon::host::listener;
+use minfs_proto::transport::address::{HostPort, localhost};
+use minfs_proto::transport::metadata;
+use minfs_security::callers::accounts::{Account, Owner};
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;

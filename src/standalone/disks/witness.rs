@@ -28,7 +28,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use minfs_daemon::at_rest::disk_of;
-use minfs_daemon::durable;
+use minfs_daemon::disk::durable;
 use minfs_proto::admin::GetNodeStatusResponse;
 use rustix::fs::Access;
 use serde::{Deserialize, Serialize};
@@ -108,7 +108,7 @@ async fn remove(path: PathBuf) -> io::Result<()> {
 /// directories of the service or user.
 fn places(state: &State) -> Vec<PathBuf> {
     let is_outside = |dir: &PathBuf| state.slots.iter().all(|slot| !dir.starts_with(&slot.path));
-    let new = minfs_daemon::private::state_directories().filter(is_outside);
+    let new = minfs_daemon::disk::private::state_directories().filter(is_outside);
     let new = new.map(|dir| dir.join(format!("witness-{:016x}", state.set.id)));
     state.set.witness.iter().map(PathBuf::from).chain(new).collect()
 }

@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Operator, Tree, bundles, files_in, text};
-use crate::standalone::Standalone;
+use crate::single_server::standalone::Standalone;
 use crate::support::blocks::{DataServers, content, impatient, put_bytes};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup};
 use crate::support::process::program;
@@ -212,7 +212,7 @@ async fn restored_cluster(backup: &str) -> Tree {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: takes a minute of CPU time"]
 async fn after_the_loss_of_all_servers_each_backup_gives_the_tree_of_its_moment() {
-    let _turn = crate::standalone::turn();
+    let _turn = crate::single_server::standalone::turn();
     let dir = TempDir::new().unwrap();
     let place = text(dir.path());
     let nobody = Operator::of(super::NO_CLUSTER);

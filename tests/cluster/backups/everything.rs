@@ -8,8 +8,8 @@ use minfs_client::{Client, Options, Source};
 use tempfile::TempDir;
 
 use super::{NO_CLUSTER, Operator, files_in, text};
-use crate::patched_files::file::PatchedFile;
-use crate::standalone::{Standalone, turn};
+use crate::files::patched_files::file::PatchedFile;
+use crate::single_server::standalone::{Standalone, turn};
 use crate::support::cluster::EVENTUALLY;
 use crate::support::minfs::got;
 use crate::support::skip::root_or_skip;

@@ -7,12 +7,12 @@ use tonic::Code;
 use super::disputes::store_at;
 use super::setup;
 use super::site::{SERVERS, Site, until_sealed};
+use crate::contract::written_blocks::OldWrite;
 use crate::support::blocks::{content, read_block};
 use crate::support::cluster::{EVENTUALLY, Setup, shared_turn};
 use crate::support::link::Way;
 use crate::support::minfs::{ended, got, minfs};
 use crate::support::wait::until;
-use crate::written_blocks::OldWrite;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn they_are_sealed_and_an_old_client_then_gets_no_wrong_replica() {

@@ -110,7 +110,7 @@ async fn beside_a_gateway(checks: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_command_mounts_and_unmounts_in_every_way() {
     // It starts `minfs server`.
-    let _turn = crate::standalone::turn();
+    let _turn = crate::single_server::standalone::turn();
     let Some(mut site) = site(Setup::unreplicated(), 1).await else {
         return;
     };

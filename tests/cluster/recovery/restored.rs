@@ -14,7 +14,7 @@ use minfs_client::files::{Files, TransferOptions};
 use minfs_client::proto::admin::Role;
 
 use super::{file, metaserver, put_files, text};
-use crate::patched_files::file::PatchedFile;
+use crate::files::patched_files::file::PatchedFile;
 use crate::support::blocks::{DataServers, checked, content, put_bytes};
 use crate::support::cluster::{Cluster, EVENTUALLY, Setup, shared_turn};
 use crate::support::minfs::{done, ended, got, minfs, put};

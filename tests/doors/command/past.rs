@@ -338,7 +338,7 @@ async fn a_bucket_that_an_interrupted_restore_has_closed_opens_only_without_its_
     assert_eq!(scene.minfs(&restore[..5]).await.0, Exit::Mistake);
     assert_eq!(
         scene.cluster.node("/t").access,
-        minfs_client::proto::object_keys::RESTORING
+        minfs_client::proto::objects::object_keys::RESTORING
     );
     assert_eq!(scene.minfs(&restore).await.0, Exit::Ok);
     assert_eq!(scene.cluster.paths(), PATHS);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use chrono::{DateTime, Utc};
 use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
-use minfs_proto::state_hash::{CONTENTS, REMOVED, record_hash};
+use minfs_proto::cluster::state_hash::{CONTENTS, REMOVED, record_hash};
 use serde::Serialize;
 
 use super::index::Index;

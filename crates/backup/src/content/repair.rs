@@ -43,7 +43,7 @@ use minfs_client::view::Shortage;
 use minfs_proto::admin::{
     LocateBlocksRequest, MAX_LOCATED, MAX_PLACED, PlaceLostBlocksRequest, StoredBlocks,
 };
-use minfs_proto::shards::Scheme;
+use minfs_proto::data::shards::Scheme;
 
 use super::bundle::BundledBlock;
 use super::index::NO_BUNDLE;

@@ -6,7 +6,7 @@ use clap::Args;
 use clap_complete::Shell;
 
 use crate::shared::failure::{Exit, Failure, local_failure};
-use crate::shared::output::Output;
+use crate::shared::terminal::output::Output;
 
 /// The layout of `minfs --help`. The list of commands is written out because clap cannot group commands. A test checks
 /// it against clap's own list.

@@ -17,18 +17,18 @@ use std::time::Duration;
 
 use clap::Args;
 use minfs_client::Error;
-use minfs_daemon::addresses::{self, Typed, parse_listen, split_list};
 use minfs_daemon::at_rest;
-use minfs_proto::address::HostPort;
+use minfs_daemon::settings::addresses::{self, Typed, parse_listen, split_list};
+use minfs_proto::transport::address::HostPort;
 use minfs_security::{Authority, Identity, Role};
 use serde_json::json;
 
 use self::grow::Former;
+use crate::shared::arguments::options::duration;
 use crate::shared::failure::{Exit, Failure, local_failure};
 use crate::shared::frontend::ADMINISTRATOR;
-use crate::shared::options::duration;
-use crate::shared::output::{Output, printable};
 use crate::shared::profiles::Profile;
+use crate::shared::terminal::output::{Output, printable};
 
 mod grow;
 
@@ -149,7 +149,7 @@ impl InitCluster {
         let s3_listen = s3_listen
             .transpose()
             .map_err(|why| Failure::Usage(format!("--s3-listen: {why}")))?;
-        let grown = super::server::directories_of(&self.grow, "--grow").map_err(Failure::Usage)?;
+        let grown = super::services::server::directories_of(&self.grow, "--grow").map_err(Failure::Usage)?;
         let encryption = self.encryption(&grown)?;
         let grown = Vec::from_iter(grown.iter().map(|dir| at_rest::data_in(dir)));
         let former = (!grown.is_empty()).then(|| Former::read(&grown)).transpose()?;

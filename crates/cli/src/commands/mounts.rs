@@ -5,7 +5,7 @@ use minfs_client::Client;
 use serde_json::json;
 
 use crate::shared::failure::{Exit, Failure};
-use crate::shared::output::{Output, printable};
+use crate::shared::terminal::output::{Output, printable};
 
 /// List the mounts of the cluster, or end the session of a mount
 #[derive(Debug, Args)]

@@ -5,13 +5,13 @@ use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use minfs_client::{Client, Options, Source, Token};
-use minfs_daemon::addresses::{self, Typed, find_servers, split_list};
+use minfs_daemon::settings::addresses::{self, Typed, find_servers, split_list};
 use minfs_input::home;
 use minfs_security::{Mode, Tls, settings as security};
 
+use super::arguments::options::duration;
 use super::environment::{Environment, variable};
 use super::failure::Failure;
-use super::options::duration;
 use super::profiles::{self, Profile};
 
 /// The default of `--timeout`.

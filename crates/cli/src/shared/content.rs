@@ -13,7 +13,7 @@ use minfs_client::files::{
 };
 
 use super::failure::{Exit, Failure, local_failure};
-use super::output::Output;
+use super::terminal::output::Output;
 
 /// The note that is printed after downloading a file that has no checksum of its whole content.
 pub(crate) const UNVERIFIED: &str = "the cluster has no MD5 of this file: it was verified block by block";
@@ -50,7 +50,7 @@ pub(crate) fn is_output(path: &Path) -> bool {
 /// Opens an upload source that the user gave as an argument: a file, a pipe, a device, or `-` for stdin.
 pub(crate) async fn open_named(local: &Path) -> Result<Content, Failure> {
     if local.as_os_str() == "-" {
-        let input = super::stdin::for_data().map_err(|error| local_failure(local, error))?;
+        let input = super::terminal::stdin::for_data().map_err(|error| local_failure(local, error))?;
         return Ok(Content::new(Box::new(input), None, "the input"));
     }
     if is_stream(local).await {

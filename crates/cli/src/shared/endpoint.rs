@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use minfs_daemon::addresses::{self, Typed, parse_server};
 use minfs_daemon::outbound;
+use minfs_daemon::settings::addresses::{self, Typed, parse_server};
 use reqwest::header::HeaderMap;
 
 use super::environment::variable;

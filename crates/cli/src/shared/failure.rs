@@ -8,7 +8,7 @@ use minfs_client::files::TransferError;
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::output::{Output, print_error, printable};
+use super::terminal::output::{Output, print_error, printable};
 
 /// The exit codes. `--help` documents them, and they do not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -10,17 +10,17 @@ use clap::Args;
 use futures::future::BoxFuture;
 use minfs_client::Client;
 use minfs_client::keys::{AccessKey, ClusterKeys, MINIO_VARIABLES, OneKey, VARIABLES};
-use minfs_daemon::addresses::{parse_listen, split_list};
-use minfs_daemon::listener::bind_named;
-use minfs_daemon::record::{self, Recorder};
-use minfs_security::old_clients::parse_network;
+use minfs_daemon::host::listener::bind_named;
+use minfs_daemon::observability::record::{self, Recorder};
+use minfs_daemon::settings::addresses::{parse_listen, split_list};
+use minfs_security::transport::old_clients::parse_network;
 use minfs_security::{Https, Mode, PublicCertificate};
 use minfs_sign_on::SignOn;
 use serde_json::Value;
 use tokio::net::TcpListener;
 
 use super::failure::{Failure, local_failure, wait_for_signal};
-use super::output::Output;
+use super::terminal::output::Output;
 
 /// Returns the access keys that the server accepts: the keys of the cluster's users, and a key from the environment if
 /// one is set. `frontend` is the server's name in error messages.

@@ -3,14 +3,14 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use minfs_daemon::values::parse_id;
-use minfs_daemon::yaml::Document;
+use minfs_daemon::settings::values::parse_id;
+use minfs_daemon::settings::yaml::Document;
 use minfs_input::{home, text_file};
 use serde::{Deserialize, Serialize};
 
+use super::arguments::options::duration;
 use super::environment::Environment;
 use super::failure::{Failure, local_failure};
-use super::options::duration;
 
 /// The profile that is used when no server is named.
 pub(crate) const DEFAULT: &str = "default";

@@ -19,7 +19,7 @@ use tokio::runtime::Handle;
 use super::BUILT_IN;
 use super::paths::resolve;
 use crate::arguments::Arguments;
-use crate::shared::paths::REMOTE;
+use crate::shared::arguments::paths::REMOTE;
 
 /// How long the listing of a cluster directory is cached for completion.
 const CACHE_TIME: Duration = Duration::from_secs(1);

@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 use clap::{CommandFactory, FromArgMatches};
-use minfs_client::proto::refusals;
+use minfs_client::proto::errors::refusals;
 use minfs_client::{Error, Kind};
 use rustyline::error::ReadlineError;
 use rustyline::history::DefaultHistory;
@@ -29,10 +29,10 @@ use self::complete::LineCompleter;
 use self::paths::resolve;
 use crate::arguments::{Arguments, Command, parse_words};
 use crate::session::Session;
+use crate::shared::arguments::paths::cluster_path;
 use crate::shared::environment::Environment;
 use crate::shared::failure::{Exit, Failure, local_failure, print_failure};
-use crate::shared::output::{Output, print_error, printable};
-use crate::shared::paths::cluster_path;
+use crate::shared::terminal::output::{Output, print_error, printable};
 
 /// The built-in commands.
 const BUILT_IN: [&str; 5] = ["cd", "pwd", "help", "exit", "quit"];
@@ -62,7 +62,8 @@ pub(crate) async fn run(
     let input = if is_interactive() {
         Input::interactive(session, &directory, environment.history.clone())?
     } else {
-        let script = crate::shared::stdin::for_script().map_err(|error| local_failure("the input", error))?;
+        let script = crate::shared::terminal::stdin::for_script()
+            .map_err(|error| local_failure("the input", error))?;
         Input::Pipe(Box::new(io::BufReader::new(script)))
     };
     run_lines(session, input, &directory, out).await

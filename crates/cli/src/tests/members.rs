@@ -1,4 +1,4 @@
-//! Tests the requests and the output of `node` with simulated servers. `tests/cluster/members.rs` uses real servers.
+//! Tests the requests and the output of `node` with simulated servers. `tests/cluster/consensus/members.rs` uses real servers.
 
 use minfs_proto::admin::{CheckStopResponse, DataServerUpkeep};
 

@@ -9,7 +9,7 @@ use minfs_net::link::{Movement, unless_silent};
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use crate::retry::describe;
+use crate::meta_servers::retry::describe;
 
 /// How many times a read goes through the whole list of replicas or shards before it fails.
 pub(super) const ROUNDS: u32 = 3;

@@ -2,12 +2,12 @@
 //! a byte.
 //!
 //! An answer carries two things. The checksums of the bytes that were sent reveal damage on the way. The
-//! [remainder](minfs_proto::checksum::remainder) ties those checksums to the one in the metadata, and so reveals a
+//! [remainder](minfs_proto::data::checksum::remainder) ties those checksums to the one in the metadata, and so reveals a
 //! replica that is wrong but consistent in itself.
 
 use std::ops::Range;
 
-use minfs_proto::checksum;
+use minfs_proto::data::checksum;
 use minfs_proto::ids::BlockId;
 use minfs_proto::v1::Block;
 

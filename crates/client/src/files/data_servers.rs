@@ -6,12 +6,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use minfs_net::link::{Link, Movement, unless_silent};
-use minfs_proto::address::InvalidAddress;
 use minfs_proto::blocks::blocks_client::BlocksClient;
 use minfs_proto::blocks::{GetChecksumsRequest, MAX_BLOCK_BYTES};
-use minfs_proto::channel;
 use minfs_proto::dfs::data_server_service_client::DataServerServiceClient;
-use minfs_proto::old_servers::OldServers;
+use minfs_proto::transport::address::InvalidAddress;
+use minfs_proto::transport::channel;
+use minfs_proto::transport::old_servers::OldServers;
 use minfs_proto::v1::Block;
 use minfs_security::Role;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -24,9 +24,9 @@ use super::nearest::Nearest;
 use super::small_blocks::SmallBlocks;
 use super::window::{TWO_BLOCKS, Window};
 use crate::Client;
-use crate::direct_writes::DirectWrites;
-use crate::hangs::{self, HangDetector};
-use crate::sockets::CONNECT_TIMEOUT;
+use crate::data_servers::direct_writes::DirectWrites;
+use crate::data_servers::hangs::{self, HangDetector};
+use crate::data_servers::sockets::CONNECT_TIMEOUT;
 
 /// How long a read may be silent before another source is tried, if no other read is receiving data. See
 /// [`DataServers::unless_silent`].

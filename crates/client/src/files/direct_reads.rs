@@ -1,5 +1,5 @@
 //! Reads blocks and byte ranges from a DataServer without gRPC, which halves the time of a read.
-//! [`minfs_proto::direct_reads`] defines the wire format.
+//! [`minfs_proto::data::direct_reads`] defines the wire format.
 //!
 //! The checksums that precede the data are compared with the writer's checksum, and each chunk with those checksums. If
 //! a direct read fails, the client reads the block again through gRPC, which returns a precise error.
@@ -12,9 +12,11 @@ use std::time::{Duration, Instant};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use minfs_net::link::Movement;
 use minfs_proto::blocks::{CHUNK, chunks_of};
-use minfs_proto::checksum::of_chunks;
-use minfs_proto::direct_reads::{MAX_EXACT, PREFACE, REFUSED, range_request, remainder_request, request};
-use minfs_proto::old_servers::OldServers;
+use minfs_proto::data::checksum::of_chunks;
+use minfs_proto::data::direct_reads::{
+    MAX_EXACT, PREFACE, REFUSED, range_request, remainder_request, request,
+};
+use minfs_proto::transport::old_servers::OldServers;
 use minfs_proto::v1::Block;
 use minfs_security::{Stream, Tls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -23,7 +25,7 @@ use tokio::time::timeout;
 use super::attempt::time_limit;
 use super::check::{check, is_whole_block};
 use super::hash::BlockData;
-use crate::sockets::{self, Pool};
+use crate::data_servers::sockets::{self, Pool};
 
 /// The number of bytes to read at a time. This amount stays in the CPU cache until its checksums are verified.
 const PART: usize = 4 * CHUNK;

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use md5::{Digest, Md5};
 use minfs_proto::blocks::CHUNK;
-use minfs_proto::checksum::combined;
+use minfs_proto::data::checksum::combined;
 
 /// A buffer of zeros that all holes share, and its CRC-32C.
 static ZEROS: LazyLock<(Bytes, u32)> = LazyLock::new(|| {

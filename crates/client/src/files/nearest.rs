@@ -14,12 +14,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::join_all;
-use minfs_proto::address::HostPort;
+use minfs_proto::transport::address::HostPort;
 use tokio::sync::{OnceCell, watch};
 use tokio::time::{Instant, timeout};
 
 use crate::Client;
-use crate::hangs::{self, HangDetector};
+use crate::data_servers::hangs::{self, HangDetector};
 
 const PATIENCE: Duration = Duration::from_millis(500);
 

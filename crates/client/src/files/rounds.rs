@@ -43,7 +43,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::hex;
-use crate::gather::{Gather, Limits};
+use crate::meta_servers::gather::{Gather, Limits};
 
 /// The longest time that a batch of small files (round) waits for the previous batch. After this time it starts even if
 /// the previous batch is still waiting for a server.

@@ -10,8 +10,8 @@ use minfs_proto::blocks::blocks_client::BlocksClient;
 use minfs_proto::blocks::{
     ByteRange, MAX_BLOCKS, MAX_BYTES, NewBlock, ReadRequest, ReadResult, WriteRequest,
 };
-use minfs_proto::causes::FailureKind;
 use minfs_proto::dfs::WriteBlockResponse;
+use minfs_proto::errors::causes::FailureKind;
 use minfs_proto::v1::Block;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 use super::attempt::{ReadFailure, read_failure, while_moving, wrong_length};
 use super::check::{check, damaged_on_the_way};
 use super::hash::BlockData;
-use crate::gather::{Gather, Limits};
+use crate::meta_servers::gather::{Gather, Limits};
 
 /// The limits of a batch. Each DataServer has at most one write call in flight.
 const LIMITS: Limits = Limits {

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use minfs_leases::{Queue, Renewal};
-use minfs_proto::refusals;
+use minfs_proto::errors::refusals;
 use minfs_proto::v1::{CloseSession, Expected, OpenSession, RenewSessionRequest, SetInode, Time};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::{Notify, mpsc, oneshot, watch};

@@ -11,17 +11,17 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use minfs_leases::Verdict;
-use minfs_proto::causes::FailureKind;
-use minfs_proto::refusals;
+use minfs_proto::errors::causes::FailureKind;
+use minfs_proto::errors::refusals;
 use minfs_proto::v1::{self, CloseSession, SessionRequest, Step, Time};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::waiting::{QueuedChange, has_parts};
 use super::{INTERVAL, State, locked, says_ended};
-use crate::changes::result_of;
 use crate::files::Staged;
-use crate::retry::OperationKind;
+use crate::meta_servers::retry::OperationKind;
+use crate::namespace::changes::result_of;
 use crate::{Client, Error, MAX_OPERATIONS, Operation, Outcome, Reason, Result};
 
 /// The maximum size in bytes of a request with several steps. This keeps a request below the servers' limit of 65,536
@@ -416,7 +416,9 @@ impl State {
             attempts.fetch_add(1, Ordering::Relaxed);
             // The sequence number already makes the request idempotent. A request id would only use up a slot in the
             // servers' table of stored results.
-            request.metadata_mut().remove(minfs_proto::metadata::REQUEST_ID);
+            request
+                .metadata_mut()
+                .remove(minfs_proto::transport::metadata::REQUEST_ID);
             Box::pin(async move { server.files().change_in_session(request).await })
         });
         Ok(answer.await?.results.into_iter().map(result_of).collect())

@@ -2,12 +2,13 @@
 
 use futures::{FutureExt, stream};
 use minfs_proto::admin::*;
-use minfs_proto::codec::ContractCodec;
 use minfs_proto::dfs::*;
+use minfs_proto::errors::refusals;
+use minfs_proto::transport::codec::ContractCodec;
+use minfs_proto::transport::metadata;
 use minfs_proto::v1::operation::Operation;
 use minfs_proto::v1::operation_result::Result as Outcome;
 use minfs_proto::v1::*;
-use minfs_proto::{metadata, refusals};
 use prost::Message;
 use tonic::body::Body;
 use tonic::codegen::http;

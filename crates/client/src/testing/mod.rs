@@ -19,7 +19,7 @@ use std::thread::JoinHandle;
 use futures::FutureExt;
 use futures::future::select;
 use minfs_proto::admin::{GetNodeStatusResponse, VerifyStateResponse};
-use minfs_proto::metadata;
+use minfs_proto::transport::metadata;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{Notify, oneshot};
 use tokio_stream::wrappers::TcpListenerStream;

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use minfs_proto::admin::{CheckFilesResponse, CheckStopResponse, GetUpkeepResponse};
 use minfs_proto::dfs::{ClusterInfo, GetReplicationInfoResponse, MetaServerMsg};
-use minfs_proto::refusals;
+use minfs_proto::errors::refusals;
 use minfs_proto::v1::operation::Operation;
 use minfs_proto::v1::operation_result::Result as Outcome;
 use minfs_proto::v1::*;

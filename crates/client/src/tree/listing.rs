@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use minfs_proto::object_keys::{BUCKET_SETTINGS, IMPLICIT};
+use minfs_proto::objects::object_keys::{BUCKET_SETTINGS, IMPLICIT};
 
 use crate::{Client, Error, Kind, Node, Pages, Target};
 

@@ -63,7 +63,7 @@ mod walk;
 use std::sync::Arc;
 use std::time::Duration;
 
-use minfs_proto::object_keys::IMPLICIT;
+use minfs_proto::objects::object_keys::IMPLICIT;
 use minfs_proto::v1::{Copy, Delete, SetAttributes};
 
 pub use self::former::{former_directory, history};

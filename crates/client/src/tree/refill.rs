@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
-use minfs_proto::object_keys::{ATTRIBUTES, IMPLICIT};
+use minfs_proto::objects::object_keys::{ATTRIBUTES, IMPLICIT};
 use minfs_proto::v1::{Copy, SetAttributes, Version};
 
 use crate::{AttributeChange, Client, MAX_OPERATIONS, Moment, Node, Operation, Outcome, Result, Target};

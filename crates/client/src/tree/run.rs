@@ -13,7 +13,7 @@ use futures::channel::mpsc::{UnboundedSender, unbounded};
 use futures::future::{BoxFuture, FutureExt, join, join_all, try_join};
 use futures::stream::FuturesUnordered;
 use minfs_proto::limits::MAX_CLOCK_SKEW_MS;
-use minfs_proto::object_keys::{IMPLICIT, RESTORING, UPLOADS, VERSIONING};
+use minfs_proto::objects::object_keys::{IMPLICIT, RESTORING, UPLOADS, VERSIONING};
 use minfs_proto::v1::{Change, ConfigureBucket, Copy, Delete, Require, Restored, SetAttributes};
 use tokio::time::Instant;
 

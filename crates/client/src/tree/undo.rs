@@ -4,7 +4,7 @@
 //! attributes. So the version to bring back is not the previous one, but the newest one with other content.
 
 use futures::future::BoxFuture;
-use minfs_proto::object_keys::{IMPLICIT, VERSIONING};
+use minfs_proto::objects::object_keys::{IMPLICIT, VERSIONING};
 use minfs_proto::v1::{Change, Copy, Require, Version};
 
 use super::former::{self, REMOVED, by_inode_of_parent, is_ended_directory};

@@ -5,7 +5,7 @@ use futures::future::BoxFuture;
 use minfs_proto::admin::{
     BlockProblem, CheckFilesRequest, CheckFilesResponse, FileCounts, FileProblem, FileState,
 };
-use minfs_proto::object_keys::{VERSION_MOMENTS, version_id};
+use minfs_proto::objects::object_keys::{VERSION_MOMENTS, version_id};
 use serde::Serialize;
 
 use crate::{Client, Error, Result};

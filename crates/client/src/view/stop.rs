@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use futures::future::{BoxFuture, join_all};
-use minfs_proto::address::HostPort;
 use minfs_proto::admin::{CheckStopRequest, DataServerUpkeep};
+use minfs_proto::transport::address::HostPort;
 use serde::Serialize;
 use tokio::net::lookup_host;
 

@@ -8,7 +8,7 @@ use futures::channel::mpsc;
 use futures::{SinkExt, Stream, StreamExt, TryStreamExt, stream};
 use minfs_client::files::{Files, TransferError};
 use minfs_client::names::unescape;
-use minfs_client::proto::object_keys::UPLOADS;
+use minfs_client::proto::objects::object_keys::UPLOADS;
 use minfs_client::proto::v1::Special;
 use minfs_client::tree::{Listing, Next, walk};
 use minfs_client::{Client, Error, Kind, Node};

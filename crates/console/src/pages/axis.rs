@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use askama::Template;
-use minfs_client::proto::object_keys::key_of;
+use minfs_client::proto::objects::object_keys::key_of;
 use minfs_client::proto::v1::{FoundObject, ListObjectsRequest, Snapshot};
 use minfs_client::tree::is_folder;
 use minfs_client::{Client, Error, Moment};

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use askama::Template;
-use minfs_client::proto::address::HostPort;
 use minfs_client::proto::admin::Role;
 use minfs_client::proto::admin::change_data_server_request::Change;
+use minfs_client::proto::transport::address::HostPort;
 use minfs_client::view::{
     ClusterView, DataServer, DataServerState, MetaServer, check_stop, encryption_in_words,
 };

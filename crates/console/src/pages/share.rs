@@ -4,7 +4,7 @@
 use askama::Template;
 use http::StatusCode;
 use minfs_client::keys::TemporaryKey;
-use minfs_client::proto::address::HostPort;
+use minfs_client::proto::transport::address::HostPort;
 use minfs_client::{Client, Kind, Moment};
 use minfs_daemon::shell::{PersonalMount, quoted};
 use minfs_s3::public::{Public, place_of};

@@ -7,7 +7,7 @@ use futures::StreamExt;
 use minfs_client::proto::path::CleanPath;
 use minfs_client::tree::is_folder;
 use minfs_client::{Client, Moment, Node, Quota};
-use minfs_daemon::{times, values};
+use minfs_daemon::settings::{times, values};
 
 use crate::failure::{Failure, Result};
 use crate::place::PageLocation;

@@ -6,7 +6,7 @@ use futures::StreamExt;
 use http::StatusCode;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use minfs_client::proto::refusals;
+use minfs_client::proto::errors::refusals;
 use minfs_client::proto::v1::{Abandon, Condition};
 use minfs_client::tree::is_folder;
 use minfs_client::{AttributeChange, Error, Kind, Operation};

@@ -5,7 +5,7 @@ use minfs_client::keys::{TemporaryKey, is_person};
 use minfs_client::proto::admin::user_change::Change;
 use minfs_client::proto::admin::{Grant, KeyInfo, NewUser, Right, User};
 use minfs_client::proto::limits::is_membership_key;
-use minfs_client::proto::metadata::GATEWAY_ITSELF;
+use minfs_client::proto::transport::metadata::GATEWAY_ITSELF;
 use minfs_client::{NewKey, invitation};
 
 use crate::failure::{Failure, Result};

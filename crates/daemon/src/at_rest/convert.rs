@@ -20,8 +20,8 @@ use super::directory::{
 };
 use super::key::Keys;
 use super::{Error, Result, fscrypt};
-use crate::durable::{self, DirectoryLock, with_path};
-use crate::free_space::{FreeSpace, NEEDED_INODES};
+use crate::disk::durable::{self, DirectoryLock, with_path};
+use crate::disk::free_space::{FreeSpace, NEEDED_INODES};
 
 /// The name of the file in the destination's `lock/` directory that contains the path of the source directory.
 const SOURCE: &str = "source";

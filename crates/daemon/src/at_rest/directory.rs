@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use super::fscrypt::{self, DirectoryKey, Identifier};
 use super::key::{self, Keys, Wrapped};
 use super::{Error, Result};
-use crate::durable::{self, with_path};
+use crate::disk::durable::{self, with_path};
 
 const COPIES: [&str; 2] = ["key.1", "key.2"];
 

@@ -58,7 +58,7 @@ pub(super) fn add_key(dir: &Path, key: &DirectoryKey) -> io::Result<Identifier> 
     match unsafe { ioctl(File::open(dir)?, Updater::<ADD_KEY, _>::new(&mut argument)) } {
         Ok(()) => Ok(argument.identifier),
         Err(Errno::OPNOTSUPP | Errno::NOTTY | Errno::NOSYS) => Err(super::volume::cannot_encrypt(dir)),
-        Err(error) => Err(crate::durable::with_path(dir, &explained(error))),
+        Err(error) => Err(crate::disk::durable::with_path(dir, &explained(error))),
     }
 }
 

@@ -39,7 +39,7 @@ pub use self::directory::data_in;
 use self::directory::{Top, has_server, parts};
 use self::key::Keys;
 pub use self::volume::disk_of;
-use crate::problems::Problems;
+use crate::observability::problems::Problems;
 
 /// The environment variable that can be set instead of `--encryption-key-file`.
 pub const KEY_VARIABLE: &str = "MINFS_ENCRYPTION_KEY_FILE";

@@ -31,7 +31,7 @@ fn whole_disk(device: &Path) -> &Path {
 /// logical volume or a ZFS dataset, the result names the underlying disk or pool.
 pub fn disk_of(path: &Path) -> Option<String> {
     // Btrfs and ZFS give each of their volumes a device number of its own.
-    let device = match crate::mounts::mount_of(&std::path::absolute(path).ok()?) {
+    let device = match crate::host::mounts::mount_of(&std::path::absolute(path).ok()?) {
         Some(mount) if mount.fs_type == "zfs" => {
             return mount.mount_source?.split('/').next().map(str::to_owned);
         }

@@ -7,7 +7,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
-use crate::metrics::Labeled;
+use crate::observability::metrics::Labeled;
 
 /// Why a server closes a connection.
 #[derive(Clone, Copy, Debug)]

@@ -15,7 +15,7 @@ use super::connection::{Connection, Stop};
 use super::metrics::{ConnectionMetrics, Counts, Reason};
 use super::table::{GRACE, Table, WhenFull};
 use super::threads::Threads;
-use crate::listener::BACKLOG;
+use crate::host::listener::BACKLOG;
 
 /// The pause after a failed accept, and while file descriptors are short.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);

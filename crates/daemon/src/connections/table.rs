@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use super::connection::Connection;
 use super::metrics::{Counts, Reason};
-use crate::logging::LogThrottle;
+use crate::observability::logging::LogThrottle;
 
 /// How long an unverified connection must be idle before it can be evicted. Applies with [`WhenFull::Wait`], and when
 /// file descriptors are running out.

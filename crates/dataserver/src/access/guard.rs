@@ -17,13 +17,13 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::{Buf, Bytes};
-use minfs_daemon::record::{Author, Recorder};
+use minfs_daemon::observability::record::{Author, Recorder};
 use minfs_proto::admin::block_size::State;
-use minfs_proto::direct_reads::MAX_TICKET;
+use minfs_proto::data::direct_reads::MAX_TICKET;
 use minfs_proto::ids::BlockId;
 use minfs_security::Caller;
-use minfs_security::accounts::{Account, NEEDS_TOKEN};
-use minfs_security::tickets::{Operation, TicketKeys, WriteLimit};
+use minfs_security::callers::accounts::{Account, NEEDS_TOKEN};
+use minfs_security::callers::tickets::{Operation, TicketKeys, WriteLimit};
 use tokio::sync::watch;
 use tonic::{Code, Status};
 

@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use minfs_security::Caller;
-use minfs_security::accounts::Account;
-use minfs_security::tickets::fingerprint;
+use minfs_security::callers::accounts::Account;
+use minfs_security::callers::tickets::fingerprint;
 use tonic::Status;
 
 /// The client to which resource usage is attributed.

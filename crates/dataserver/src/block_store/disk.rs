@@ -19,10 +19,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use minfs_client::hangs::{INTERVAL, SILENCE};
-use minfs_daemon::durable;
+use minfs_client::data_servers::hangs::{INTERVAL, SILENCE};
+use minfs_daemon::disk::durable;
+use minfs_proto::data::reports::BlockChanges;
 use minfs_proto::ids::BlockId;
-use minfs_proto::reports::BlockChanges;
 use rustix::io::Errno;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{sleep, timeout};

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use minfs_daemon::durable;
+use minfs_daemon::disk::durable;
 use minfs_proto::ids::BlockId;
 
 use super::footer::{Damage, SMALLEST_FILE};

@@ -20,9 +20,9 @@ use std::ops::Range;
 use bytes::Bytes;
 pub use minfs_proto::blocks::CHUNK;
 use minfs_proto::blocks::chunks_of;
-use minfs_proto::checksum::{combined, of_chunks};
+use minfs_proto::data::checksum::{combined, of_chunks};
+use minfs_proto::data::shards::Trailer;
 use minfs_proto::ids::BlockId;
-use minfs_proto::shards::Trailer;
 use rustix::buffer::spare_capacity;
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
 

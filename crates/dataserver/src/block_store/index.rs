@@ -12,8 +12,8 @@ use std::num::NonZeroU64;
 use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use minfs_proto::data::reports::{BlockChanges, MAX_BLOCKS, digest_of};
 use minfs_proto::ids::BlockId;
-use minfs_proto::reports::{BlockChanges, MAX_BLOCKS, digest_of};
 use tokio::sync::watch;
 
 use super::packs::{PackFile, PackLocation};

@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use minfs_daemon::durable;
+use minfs_daemon::disk::durable;
 use minfs_proto::ids::BlockId;
 
 /// The kind of a block file.
@@ -27,7 +27,7 @@ pub(super) const ENTRIES: [&str; 14] = [
     "cluster",
     "former-epochs",
     "address",
-    minfs_daemon::copies::MARK,
+    minfs_daemon::disk::copies::MARK,
     "metaservers",
     "served",
     "known-at",

@@ -48,8 +48,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use minfs_daemon::durable::{self, DirectoryLock};
-use minfs_daemon::metrics::Durations;
+use minfs_daemon::disk::durable::{self, DirectoryLock};
+use minfs_daemon::observability::metrics::Durations;
 use minfs_proto::ids::BlockId;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -107,7 +107,7 @@ struct Inner {
     /// The number for the next temporary file name.
     next_temporary: AtomicU64,
     flushes: Durations,
-    slow: minfs_daemon::slow_disk::SlowDisk,
+    slow: minfs_daemon::disk::slow_disk::SlowDisk,
     closed: AtomicBool,
     /// The lock on the directory, held while the store is open.
     process_lock: Mutex<Option<DirectoryLock>>,
@@ -366,7 +366,7 @@ impl Inner {
 fn prepare(dir: &Path, layout: &Layout) -> io::Result<DirectoryLock> {
     durable::create_dir_all(dir)?;
     let process_lock = durable::lock_directory(dir)?;
-    minfs_daemon::private::close_data_directory(dir, &layout::ENTRIES);
+    minfs_daemon::disk::private::close_data_directory(dir, &layout::ENTRIES);
     durable::create_dir_all(&layout.blocks)?;
     durable::create_dir_all(&layout.temporary)?;
     files::clear(&layout.temporary)?;

@@ -7,9 +7,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use minfs_daemon::durable;
+use minfs_daemon::disk::durable;
 use minfs_proto::blocks::chunks_of;
-use minfs_proto::checksum::remainder;
+use minfs_proto::data::checksum::remainder;
 use minfs_proto::ids::BlockId;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use minfs_daemon::free_space::{FreeSpace, NEEDED_INODES};
+use minfs_daemon::disk::free_space::{FreeSpace, NEEDED_INODES};
 
 /// The number of inodes to keep free. It exceeds what a MetaServer needs, so on a shared disk, block writes stop before
 /// the MetaServer runs out.

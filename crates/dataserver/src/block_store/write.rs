@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use minfs_daemon::durable;
+use minfs_daemon::disk::durable;
 use minfs_proto::ids::BlockId;
 
 use super::buffers::Buffer;
@@ -276,7 +276,7 @@ pub(super) fn check_room(store: &Inner, for_shards: bool, needed: u64) -> io::Re
             io::ErrorKind::StorageFull,
             format!(
                 "the disk is nearly full: {needed} bytes are needed, {free} are free without the reserve{}",
-                minfs_daemon::free_space::lack_of_inodes(&store.dir, super::space::RESERVED_INODES)
+                minfs_daemon::disk::free_space::lack_of_inodes(&store.dir, super::space::RESERVED_INODES)
             ),
         ));
     }

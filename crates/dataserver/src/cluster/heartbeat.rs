@@ -8,7 +8,7 @@
 //!
 //! The leader must know which blocks each DataServer stores. Sending millions of ids every few seconds would be too
 //! expensive. But if only changes were sent, one lost message would leave the leader's list wrong forever. So each
-//! report contains the changed blocks and a *digest* of all blocks ([`minfs_proto::reports`]). The digest is a sum of
+//! report contains the changed blocks and a *digest* of all blocks ([`minfs_proto::data::reports`]). The digest is a sum of
 //! per-block hashes, so both sides can update it in constant time.
 //!
 //! For example, the leader knows that this server stores the blocks 1 and 2:
@@ -35,10 +35,10 @@ use std::time::Duration;
 use futures::FutureExt;
 use minfs_client::{self as client, Client, Options, Source};
 use minfs_proto::admin::{Condition, ReportBlocksRequest, Role};
+use minfs_proto::data::heartbeat::{LACKS_SERVED_STATE, holder_of_id};
 use minfs_proto::dfs::{HeartbeatRequest, HeartbeatResponse};
-use minfs_proto::heartbeat::{LACKS_SERVED_STATE, holder_of_id};
 use minfs_security::Tls;
-use minfs_security::tickets::TicketKeys;
+use minfs_security::callers::tickets::TicketKeys;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -143,7 +143,7 @@ pub(crate) struct HeartbeatSender {
     pub rewriter: Rewriter,
     pub owning_cluster: OwningCluster,
     pub schedule: HeartbeatSchedule,
-    pub log: minfs_daemon::logging::LogThrottle,
+    pub log: minfs_daemon::observability::logging::LogThrottle,
     /// Publishes why the last heartbeat failed, or `None` if it was accepted.
     pub problem: watch::Sender<Option<String>>,
 }

@@ -12,12 +12,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 use std::{fs, io};
 
-use minfs_daemon::copies::{self, KEEP_DISK, Probe};
-use minfs_daemon::durable;
-use minfs_daemon::logging::LogThrottle;
-use minfs_proto::address::HostPort;
-use minfs_proto::cluster_id::without_epoch;
-use minfs_proto::heartbeat::{ORIGINAL, id_conflict, original_service};
+use minfs_daemon::disk::copies::{self, KEEP_DISK, Probe};
+use minfs_daemon::disk::durable;
+use minfs_daemon::observability::logging::LogThrottle;
+use minfs_proto::cluster::cluster_id::without_epoch;
+use minfs_proto::data::heartbeat::{ORIGINAL, id_conflict, original_service};
+use minfs_proto::transport::address::HostPort;
 use minfs_security::{Role, Tls};
 use tokio::time::{Instant, sleep};
 use tonic_health::pb::health_client::HealthClient;
@@ -124,7 +124,9 @@ impl CopyCheck {
     /// Probes the address `other`. If another DataServer with our id and cluster answers, marks our data directory as a
     /// clone and fails. Otherwise returns whether an unresponsive process is there ([`Probe::Silent`]).
     async fn ask(&self, other: &str, addr: &str) -> io::Result<bool> {
-        let (Some(cluster), Ok(endpoint)) = (self.cluster(), minfs_proto::channel::endpoint(other)) else {
+        let (Some(cluster), Ok(endpoint)) =
+            (self.cluster(), minfs_proto::transport::channel::endpoint(other))
+        else {
             return Ok(false);
         };
         let service = original_service(&cluster, &self.id, self.process, addr);

@@ -6,8 +6,8 @@
 use std::io;
 use std::path::Path;
 
-use minfs_daemon::durable;
-use minfs_daemon::values::parse_id;
+use minfs_daemon::disk::durable;
+use minfs_daemon::settings::values::parse_id;
 
 /// Returns the port-based default id that the first release used, if that release created `dir`. Such a directory has a
 /// `cluster` file but no `id` file.

@@ -11,8 +11,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use minfs_client::{Client, host_port};
-use minfs_daemon::durable;
-use minfs_proto::address::HostPort;
+use minfs_daemon::disk::durable;
+use minfs_proto::transport::address::HostPort;
 use tokio::sync::watch;
 use tokio::time::sleep;
 

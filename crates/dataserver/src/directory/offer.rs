@@ -15,7 +15,7 @@ use futures::stream::{self, StreamExt};
 use minfs_client::Client;
 use minfs_client::files::{Delivery, Files, TransferOptions};
 use minfs_proto::admin::{MAX_LOCATED, OfferBlocksRequest};
-use minfs_proto::checksum::of_chunks;
+use minfs_proto::data::checksum::of_chunks;
 use minfs_proto::ids::BlockId;
 use minfs_proto::v1::Block;
 use tonic::Status;

@@ -13,8 +13,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use minfs_daemon::durable;
-use minfs_proto::cluster_id::{may_be_later_epoch, without_epoch};
+use minfs_daemon::disk::durable;
+use minfs_proto::cluster::cluster_id::{may_be_later_epoch, without_epoch};
 
 /// The maximum length of a cluster name, in characters. Longer names are truncated.
 const MAX_NAME_CHARS: usize = 256;
@@ -138,7 +138,7 @@ fn read_or_empty(path: &Path) -> io::Result<String> {
 
 #[cfg(test)]
 mod tests {
-    use minfs_proto::cluster_id::FIRST_UNIQUE_EPOCH;
+    use minfs_proto::cluster::cluster_id::FIRST_UNIQUE_EPOCH;
 
     use super::*;
 

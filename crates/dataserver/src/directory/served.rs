@@ -11,7 +11,7 @@ use std::convert::Infallible;
 use std::path::Path;
 use std::time::Duration;
 
-use minfs_daemon::durable;
+use minfs_daemon::disk::durable;
 use tokio::sync::watch;
 
 use crate::block_store::BlockStore;

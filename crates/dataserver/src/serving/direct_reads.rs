@@ -1,4 +1,4 @@
-//! Serves block reads over a simple binary protocol instead of gRPC. [`minfs_proto::direct_reads`] defines the format.
+//! Serves block reads over a simple binary protocol instead of gRPC. [`minfs_proto::data::direct_reads`] defines the format.
 //!
 //! The kernel sends whole chunks straight from the file to the socket, so the client verifies their checksums instead
 //! of this server. If a checksum is wrong, the client reports that. This server then verifies the block, and
@@ -14,13 +14,13 @@ use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut};
-use minfs_daemon::calls::Calls;
 use minfs_daemon::connections::Connection;
+use minfs_daemon::observability::calls::Calls;
 use minfs_proto::blocks::{CHUNK, chunks_of};
-use minfs_proto::checksum::of_chunks;
-use minfs_proto::direct_reads::{HEAD, MAX_EXACT, MAX_TICKET, RANGED, REFUSED, WITH_REMAINDER, head};
+use minfs_proto::data::checksum::of_chunks;
+use minfs_proto::data::direct_reads::{HEAD, MAX_EXACT, MAX_TICKET, RANGED, REFUSED, WITH_REMAINDER, head};
 use minfs_proto::ids::BlockId;
-use minfs_security::tickets::Operation;
+use minfs_security::callers::tickets::Operation;
 use minfs_security::{Caller, Stream};
 use rustix::fs::sendfile;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};

@@ -1,4 +1,4 @@
-//! Receives blocks and shards over a simple binary protocol instead of gRPC. [`minfs_proto::direct_writes`] defines the
+//! Receives blocks and shards over a simple binary protocol instead of gRPC. [`minfs_proto::data::direct_writes`] defines the
 //! format.
 //!
 //! This file only reads requests and writes responses. [`Service::write`] checks, stores and forwards the data, as it
@@ -8,11 +8,11 @@ use std::io::{self, ErrorKind};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use minfs_daemon::calls::Calls;
 use minfs_daemon::connections::{Connection, Stop};
+use minfs_daemon::observability::calls::Calls;
 use minfs_net::link::{Link, Movement};
+use minfs_proto::data::direct_writes::{COMMIT, MAX_MESSAGE, PROGRESS, READY, answer};
 use minfs_proto::dfs::{WriteBlockMetadata, WriteBlockResponse};
-use minfs_proto::direct_writes::{COMMIT, MAX_MESSAGE, PROGRESS, READY, answer};
 use minfs_proto::ids::BlockId;
 use minfs_security::{Caller, Stream};
 use prost::Message;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
-use minfs_proto::checksum::remainder;
+use minfs_proto::data::checksum::remainder;
 use minfs_proto::dfs::ReadBlockResponse;
 use tokio::sync::mpsc;
 use tokio::time::timeout;

@@ -11,17 +11,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, pending};
-use minfs_daemon::calls::{Calls, Measured};
 use minfs_daemon::connections::{
     Connection, ConnectionLimits, ConnectionMetrics, Grpc, Port, Protocol, Routes, Stop, WhenFull, reflection,
 };
+use minfs_daemon::observability::calls::{Calls, Measured};
 use minfs_proto::DESCRIPTORS;
 use minfs_proto::blocks::blocks_server::BlocksServer;
-use minfs_proto::channel::MAX_FRAME;
+use minfs_proto::data::direct_reads::PREFACE;
 use minfs_proto::dfs::data_server_service_server::DataServerServiceServer;
-use minfs_proto::direct_reads::PREFACE;
+use minfs_proto::transport::channel::MAX_FRAME;
 use minfs_security::Tls;
-use minfs_security::old_clients::{address_for_old_clients, port_for_old_clients};
+use minfs_security::transport::old_clients::{address_for_old_clients, port_for_old_clients};
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 use tonic::server::NamedService;
@@ -140,7 +140,7 @@ impl Ports {
         let port = port_for_old_clients(addr.port()).map_err(|why| listen_error(io::Error::other(why)))?;
         let mut listening = addr;
         listening.set_port(port);
-        let listener = minfs_daemon::listener::bind(listening)
+        let listener = minfs_daemon::host::listener::bind(listening)
             .await
             .map_err(listen_error)?;
         let own_address = OwnAddress {
@@ -179,7 +179,7 @@ impl Protocol for Protocols {
         {
             return;
         }
-        if begun == minfs_proto::direct_writes::PREFACE && !caller.is_refused() {
+        if begun == minfs_proto::data::direct_writes::PREFACE && !caller.is_refused() {
             let served =
                 direct_writes::serve(&self.service, &self.calls, stream, &caller, &connection, &stop);
             return served

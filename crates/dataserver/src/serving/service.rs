@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use minfs_client::files::{Files, TransferOptions};
-use minfs_daemon::usable_memory::budget;
+use minfs_daemon::host::usable_memory::budget;
 use minfs_proto::dfs::data_server_service_server::DataServerService;
 use minfs_proto::dfs::{
     CopyBlockRequest, CopyBlockResponse, DeleteBlockRequest, DeleteBlockResponse, ReadBlockRequest,
@@ -18,7 +18,7 @@ use minfs_proto::dfs::{
 };
 use minfs_proto::ids::{BlockId, ID_LIMIT};
 use minfs_security::Caller;
-use minfs_security::tickets::{Operation, TicketKeys};
+use minfs_security::callers::tickets::{Operation, TicketKeys};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Code, Request, Response, Status, Streaming};
 

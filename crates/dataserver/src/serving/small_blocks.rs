@@ -19,11 +19,11 @@ use minfs_proto::blocks::{
     ByteRange, GetChecksumsRequest, GetChecksumsResponse, MAX_BLOCK_BYTES, MAX_BLOCKS, MAX_BYTES, NewBlock,
     QUORUM, ReadRequest, ReadResponse, ReadResult, WriteRequest, WriteResponse, WriteResult,
 };
-use minfs_proto::checksum::{of_chunks, remainder};
+use minfs_proto::data::checksum::{of_chunks, remainder};
 use minfs_proto::dfs::{WriteBlockMetadata, WriteBlockResponse};
 use minfs_proto::ids::BlockId;
 use minfs_security::Caller;
-use minfs_security::tickets::Operation;
+use minfs_security::callers::tickets::Operation;
 use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status, Streaming};
 

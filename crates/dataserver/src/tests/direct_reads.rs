@@ -1,7 +1,7 @@
 //! Reads of large blocks without gRPC.
 
 use minfs_proto::blocks::CHUNK;
-use minfs_proto::direct_reads::{PREFACE, REFUSED, range_request, request};
+use minfs_proto::data::direct_reads::{PREFACE, REFUSED, range_request, request};
 use minfs_security::{Authority, Identity, Mode, Role, Settings as Security, Stream, Tls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

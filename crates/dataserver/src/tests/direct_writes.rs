@@ -1,12 +1,12 @@
 //! Writes of blocks and shards without gRPC.
 
 use futures::stream;
-use minfs_client::direct_writes::DirectWrites;
+use minfs_client::data_servers::direct_writes::DirectWrites;
 use minfs_net::link::Movement;
+use minfs_proto::data::direct_writes::{PREFACE, READY, head};
+use minfs_proto::data::shards::Scheme;
 use minfs_proto::dfs::WriteBlockResponse;
-use minfs_proto::direct_writes::{PREFACE, READY, head};
 use minfs_proto::ids::BlockId;
-use minfs_proto::shards::Scheme;
 use minfs_security::Tls;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

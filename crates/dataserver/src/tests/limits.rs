@@ -1,10 +1,10 @@
-//! Reaches and then exceeds each per-client limit. `tests/cluster/block_tickets.rs` tests the per-user limits.
+//! Reaches and then exceeds each per-client limit. `tests/cluster/access/block_tickets.rs` tests the per-user limits.
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use minfs_proto::blocks::blocks_client::BlocksClient;
 use minfs_proto::blocks::{MAX_BLOCK_BYTES, NewBlock, ReadRequest, WriteRequest};
-use minfs_proto::direct_reads::MAX_TICKET;
+use minfs_proto::data::direct_reads::MAX_TICKET;
 use tonic::transport::{Channel, Endpoint};
 
 use super::*;
@@ -132,7 +132,8 @@ async fn answers_that_nobody_reads_keep_their_memory_reserved() {
         let mut call = tonic::client::Grpc::new(deaf.clone());
         call.ready().await.unwrap();
         let path = "/minfs.blocks.Blocks/Read".parse().unwrap();
-        let codec = minfs_proto::codec::ContractCodec::<_, minfs_proto::blocks::ReadResponse>::default();
+        let codec =
+            minfs_proto::transport::codec::ContractCodec::<_, minfs_proto::blocks::ReadResponse>::default();
         match call
             .server_streaming(tonic::Request::new(request.clone()), path, codec)
             .await

@@ -379,7 +379,10 @@ async fn a_full_disk_refuses_a_write_at_once() {
     assert_eq!(status.code(), Code::ResourceExhausted);
     assert!(status.message().contains("nearly full"), "{status}");
     assert_eq!(
-        status.metadata().get(minfs_proto::metadata::CAUSE).unwrap(),
+        status
+            .metadata()
+            .get(minfs_proto::transport::metadata::CAUSE)
+            .unwrap(),
         "disk_full"
     );
     assert_eq!(a.blocks().0, [0; 0]);

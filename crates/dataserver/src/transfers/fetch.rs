@@ -10,8 +10,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use minfs_client::files::{Files, TransferError, Witnesses};
-use minfs_proto::address::HostPort;
 use minfs_proto::ids::BlockId;
+use minfs_proto::transport::address::HostPort;
 use minfs_proto::v1::Block;
 use tonic::Status;
 

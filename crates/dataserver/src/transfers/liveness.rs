@@ -1,7 +1,7 @@
 //! Keeps a hanging destination from delaying a write. A destination is either this server's disk or another DataServer.
 //!
 //! The write pipeline and the service for small blocks use this module. It also answers the health checks with which
-//! other writers detect hangs ([`minfs_client::hangs`]).
+//! other writers detect hangs ([`minfs_client::data_servers::hangs`]).
 //!
 //! Invariant: a destination is skipped only if it hangs, and [`QUORUM`] other destinations have accepted the block or
 //! were skipped earlier. If that leaves too few replicas, the client sends the block to each of the others itself. A
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use minfs_client::hangs::{DISK, HangDetector};
+use minfs_client::data_servers::hangs::{DISK, HangDetector};
 use minfs_proto::blocks::QUORUM;
 use tonic::{Request, Response, Status};
 use tonic_health::pb::health_check_response::ServingStatus;

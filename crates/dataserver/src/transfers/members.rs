@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use minfs_client::Client;
-use minfs_proto::address::HostPort;
-use minfs_security::old_clients::address_for_old_clients;
+use minfs_proto::transport::address::HostPort;
+use minfs_security::transport::old_clients::address_for_old_clients;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 

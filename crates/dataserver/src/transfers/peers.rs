@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use tonic::transport::Channel;
 
-use minfs_client::direct_writes::DirectWrites;
-use minfs_client::hangs::{self, HangDetector};
-use minfs_proto::address::{HostPort, InvalidAddress};
+use minfs_client::data_servers::direct_writes::DirectWrites;
+use minfs_client::data_servers::hangs::{self, HangDetector};
 use minfs_proto::blocks::blocks_client::BlocksClient;
 use minfs_proto::dfs::data_server_service_client::DataServerServiceClient;
-use minfs_proto::old_servers::OldServers;
+use minfs_proto::transport::address::{HostPort, InvalidAddress};
+use minfs_proto::transport::old_servers::OldServers;
 use minfs_security::{Channels, Role, Tls};
 
 use super::members::Members;

@@ -20,7 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::Stream;
 use futures::future::OptionFuture;
-use minfs_client::direct_writes::{DirectWrite, DirectWrites};
+use minfs_client::data_servers::direct_writes::{DirectWrite, DirectWrites};
 use minfs_net::link::{Link, Movement, unless_silent};
 use minfs_proto::blocks::QUORUM;
 use minfs_proto::dfs::write_block_request::Content;

@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use minfs_client::files::disputed;
-use minfs_daemon::metrics::prometheus_client::metrics::counter::Counter;
-use minfs_daemon::metrics::prometheus_client::registry::Registry;
+use minfs_daemon::observability::metrics::prometheus_client::metrics::counter::Counter;
+use minfs_daemon::observability::metrics::prometheus_client::registry::Registry;
 use minfs_proto::admin::{BlockSize, MAX_BLOCK_SIZES};
 use minfs_proto::ids::BlockId;
 use tokio::sync::mpsc;

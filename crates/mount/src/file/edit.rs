@@ -13,10 +13,10 @@ use minfs_client::{Error, Operation, sse_c};
 
 use super::pages::Call;
 use super::{File, OpenFile, Placement, SMALL};
+use crate::attributes::metadata::Changes;
 use crate::attributes::now;
 use crate::errno::Result;
 use crate::fs::Fs;
-use crate::metadata::Changes;
 
 /// The maximum number of bytes that one `copy_file_range` copies. The count must fit into the 32-bit field of the FUSE
 /// reply.

@@ -59,8 +59,8 @@ use crate::attributes::{Access, access_of, attr_of, local_time, now};
 use crate::errno::Result;
 use crate::fs::{Fs, locked};
 use crate::inodes::{Address, InodeKind};
-use crate::losses::ANY;
-use crate::processes::process_of;
+use crate::requests::processes::process_of;
+use crate::servers::losses::ANY;
 
 /// The maximum number of paths that are logged when queued changes are lost because the session ended.
 const MAX_NAMED_LOSSES: usize = 1000;
@@ -131,7 +131,7 @@ pub(crate) struct OpenFile {
     is_lost: AtomicBool,
     /// Whether a write through this descriptor has found room under the quotas, so that later ones do not ask.
     has_room: AtomicBool,
-    /// The logical clock of [`Losses`](crate::losses::Losses) at this descriptor's last `write` and last `fsync`.
+    /// The logical clock of [`Losses`](crate::servers::losses::Losses) at this descriptor's last `write` and last `fsync`.
     /// Earlier losses are not reported again.
     told_write: AtomicU64,
     told_fsync: AtomicU64,

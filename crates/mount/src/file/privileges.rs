@@ -9,12 +9,12 @@ use minfs_client::proto::modes::{CAPABILITY, without_setuid};
 use minfs_client::{AttributeChange, Node};
 
 use super::File;
-use crate::acl;
+use crate::attributes::acl;
+use crate::attributes::metadata::Changes;
+use crate::attributes::xattrs::Setter;
 use crate::errno::Result;
 use crate::fs::Fs;
-use crate::metadata::Changes;
-use crate::processes::has_group;
-use crate::xattrs::Setter;
+use crate::requests::processes::has_group;
 
 impl File {
     /// Returns whether a write would have to remove any privileges from the file. `clears_setuid` is true for an

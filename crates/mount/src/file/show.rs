@@ -16,10 +16,10 @@ use tokio::time::{sleep, timeout};
 use super::File;
 use super::pages::{Call, Growth, KernelView, Pages, Resize};
 use crate::attributes::access_of;
+use crate::attributes::probe::Probe;
 use crate::errno::Result;
 use crate::fs::Fs;
-use crate::probe::Probe;
-use crate::processes::{UNSEEN, has_run, this_thread};
+use crate::requests::processes::{UNSEEN, has_run, this_thread};
 
 /// The interval at which an open file is polled for changes while the kernel does not request its attributes. Polling
 /// is needed because `sendfile`, memory mappings and appends never request attributes.

@@ -1,4 +1,4 @@
-//! Implements `fsync`: waits until writes are committed, and reports lost writes. [`Losses`](crate::losses::Losses)
+//! Implements `fsync`: waits until writes are committed, and reports lost writes. [`Losses`](crate::servers::losses::Losses)
 //! decides which call reports which loss.
 
 use std::collections::HashSet;
@@ -13,7 +13,7 @@ use futures::future::join_all;
 use super::{File, OpenFile};
 use crate::errno::Result;
 use crate::fs::Fs;
-use crate::losses::Uid;
+use crate::servers::losses::Uid;
 
 impl File {
     /// In a personal mount, fails with `ESTALE` if another client has deleted or replaced the file, as NFS does.

@@ -1,5 +1,5 @@
 //! Carries out what the module `pending` decides about the writes of a file. It admits writes to the buffer, runs one
-//! task for each commit, and records the outcome in the mount's caches and in [`Losses`](crate::losses::Losses).
+//! task for each commit, and records the outcome in the mount's caches and in [`Losses`](crate::servers::losses::Losses).
 //!
 //! Invariant: a loss is recorded, and a write checks for losses, while the file's state is locked. So no write is
 //! buffered behind a loss that its descriptor has not been told about.
@@ -202,7 +202,7 @@ impl File {
         self.start(fs, &mut state, commit);
     }
 
-    /// Waits until all buffered writes are committed or lost. A loss is recorded in [`Losses`](crate::losses::Losses).
+    /// Waits until all buffered writes are committed or lost. A loss is recorded in [`Losses`](crate::servers::losses::Losses).
     pub(crate) async fn flush(self: &Arc<Self>, fs: &Arc<Fs>) {
         self.seal(fs);
         while self.state().pending.is_due() {

@@ -7,8 +7,8 @@ use fuser::{FileAttr, INodeNo, ReplyDirectory, ReplyDirectoryPlus};
 
 use crate::fs::Fs;
 use crate::inodes::ChildName;
-use crate::listing::{ReaddirEntry, Window};
-use crate::spelling::Spelling;
+use crate::names::listing::{ReaddirEntry, Window};
+use crate::names::spelling::Spelling;
 
 /// The size of `fuse_direntplus` without the name. An entry is padded to eight bytes.
 const ENTRY_BYTES: usize = 152;

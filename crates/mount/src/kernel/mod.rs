@@ -33,12 +33,12 @@ use tokio::sync::oneshot;
 
 use self::answers::{GENERATION, caching, done, sized};
 use self::write::Write;
+use crate::attributes::metadata::Changes;
+use crate::attributes::xattrs::{ALL_STORED, Setter};
 use crate::file::{END, RefreshReason, has};
 use crate::inodes::ChildName;
-use crate::metadata::Changes;
 use crate::names::new_node;
 use crate::requests::{Call, FLUSH, Requests};
-use crate::xattrs::{ALL_STORED, Setter};
 
 /// The flag with which the kernel opens a program to run it.
 const FMODE_EXEC: i32 = 0x20;

@@ -21,7 +21,7 @@ use super::reads::SHORT_PAGE;
 use super::{Leases, PATIENCE, State, Way};
 use crate::fs::Fs;
 use crate::inodes::{Address, ChildName};
-use crate::listing::{PAGE, ReaddirEntry};
+use crate::names::listing::{PAGE, ReaddirEntry};
 
 /// Visits to two directories count as a tree walk if they occur within this time.
 const RECENT: Duration = Duration::from_secs(1);

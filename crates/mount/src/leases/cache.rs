@@ -15,7 +15,7 @@ use std::time::Instant;
 use fuser::FileType;
 use minfs_client::{Kind, Node};
 
-use crate::listing::ReaddirEntry;
+use crate::names::listing::ReaddirEntry;
 
 /// The memory limit of the cache. At three quarters of this limit, the mount starts to give back the leases of the
 /// least recently used directories.

@@ -36,7 +36,7 @@ use std::time::{Duration, Instant};
 use fuser::Errno;
 use futures::future::join_all;
 use minfs_client::files::{Files, Patch};
-use minfs_client::proto::object_keys::{ATTRIBUTES, PART_SIZES};
+use minfs_client::proto::objects::object_keys::{ATTRIBUTES, PART_SIZES};
 use minfs_client::proto::v1::lease::Action;
 use minfs_client::proto::v1::{Expected, Handle, Lock, Reserve, Time, Written};
 use minfs_client::{Kind, Node, Operation, Outcome, Session};

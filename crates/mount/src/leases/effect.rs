@@ -11,7 +11,7 @@ use minfs_client::{Kind, Node, Replace};
 use super::cache::{Cache, Tick};
 use crate::attributes::{keep_atime, set_written};
 use crate::inodes::ChildName;
-use crate::listing::ReaddirEntry;
+use crate::names::listing::ReaddirEntry;
 
 /// The maximum number of directory levels through which a write lease is inherited. This keeps a queued `mkdir` within
 /// the servers' depth limit.

@@ -25,7 +25,7 @@ use super::{Leases, Name, State};
 use crate::attributes::attr_of;
 use crate::fs::Fs;
 use crate::inodes::ChildName;
-use crate::processes::has_run;
+use crate::requests::processes::has_run;
 
 /// The maximum time for which the kernel may cache a name or attributes.
 const TTL: Duration = Duration::from_secs(1);

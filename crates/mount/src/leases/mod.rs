@@ -59,7 +59,7 @@ pub(crate) use self::changes::Changing;
 pub(crate) use self::effect::{Effect, Name};
 use self::kernel_cache::KernelCache;
 use crate::fs::locked;
-use crate::notices::Notices;
+use crate::requests::notices::Notices;
 
 /// How long a call waits for a lease before it continues without one. Also the delay before a declined lease is
 /// requested again.

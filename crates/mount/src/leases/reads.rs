@@ -15,7 +15,7 @@ use super::{Leases, State};
 use crate::errno::{Result, gone, patiently};
 use crate::fs::Fs;
 use crate::inodes::{Address, ChildName};
-use crate::listing::{PAGE, ReaddirEntry};
+use crate::names::listing::{PAGE, ReaddirEntry};
 
 /// One in this many lookup misses in a directory fetches a whole page of names, starting with the third miss.
 const MISSES_PER_PAGE: u32 = 32;

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use fuser::MountOption;
-use minfs_daemon::mounts;
+use minfs_daemon::host::mounts;
 use rustix::fs::{Gid, Mode, OFlags, Uid};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount_remount};
@@ -21,7 +21,7 @@ use rustix::thread::{set_thread_res_gid, set_thread_res_uid};
 
 use super::children::child;
 use super::{FS_TYPE, config, refused};
-use crate::xattrs::ALL_STORED;
+use crate::attributes::xattrs::ALL_STORED;
 use crate::{Error, Options};
 
 /// How long a lazy or forced unmount waits for buffered writes. It is short, because people use these options when the

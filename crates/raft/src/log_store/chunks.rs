@@ -17,7 +17,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use minfs_daemon::durable;
+use minfs_daemon::disk::durable;
 use minfs_state::encoding::OtherFormat;
 use openraft::LogIdOptionExt;
 use rustix::fs::{Advice, fadvise};

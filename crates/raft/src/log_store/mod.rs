@@ -51,8 +51,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use futures::Stream;
-use minfs_daemon::durable::{self, DirectoryLock};
-use minfs_daemon::metrics::Durations;
+use minfs_daemon::disk::durable::{self, DirectoryLock};
+use minfs_daemon::observability::metrics::Durations;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{LogIdOptionExt, OptionalSend};
 use tokio::sync::oneshot;
@@ -69,7 +69,7 @@ mod tail;
 mod writer;
 
 use index::{EntryLocation, Index};
-use minfs_daemon::free_space::{FreeSpace, NEEDED_INODES};
+use minfs_daemon::disk::free_space::{FreeSpace, NEEDED_INODES};
 use record::{Checkpoint, FILE_FORMAT, Record};
 use writer::{Callback, Job, Write, Writer};
 

@@ -19,9 +19,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use minfs_daemon::durable;
-use minfs_daemon::metrics::Durations;
-use minfs_daemon::slow_disk::SlowDisk;
+use minfs_daemon::disk::durable;
+use minfs_daemon::disk::slow_disk::SlowDisk;
+use minfs_daemon::observability::metrics::Durations;
 use tokio::sync::watch;
 
 use super::{LogLimits, chunks, in_dir};

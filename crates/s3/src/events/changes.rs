@@ -3,7 +3,7 @@
 //! Invariant: the stamp of a `KeyChange` is a moment at which the key really was in the reported state. So the change with
 //! the highest stamp is the latest one, no matter which gateway found it, or how often.
 
-use minfs_client::proto::object_keys::IMPLICIT;
+use minfs_client::proto::objects::object_keys::IMPLICIT;
 use minfs_client::proto::v1::{FoundObject, ListObjectsRequest, Position};
 use minfs_client::{Client, Kind, Node, Reason, Result, Target};
 

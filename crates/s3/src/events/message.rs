@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use minfs_client::Moment;
-use minfs_client::proto::object_keys::version_id;
+use minfs_client::proto::objects::object_keys::version_id;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
 

@@ -51,7 +51,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use minfs_client::proto::object_keys::is_bucket_name;
+use minfs_client::proto::objects::object_keys::is_bucket_name;
 use minfs_client::proto::v1::{Handle, Lease, Lock, LockMode, Time, lease};
 use minfs_client::{Client, Error, Kind, Operation, Outcome, Result};
 use tokio::sync::watch;
@@ -61,7 +61,7 @@ use tokio::time::{sleep, timeout};
 use self::sender::Sender;
 pub use self::sender::may_be_partial;
 use self::targets::Webhooks;
-use crate::store::delete::EVENTS;
+use crate::store::changes::delete::EVENTS;
 use crate::store::session::Session;
 
 /// How often a standby gateway tries to take the file lock that makes it the sender of events. Each attempt costs one

@@ -5,7 +5,7 @@
 //! target accepts events from the bucket.
 
 use minfs_client::Node;
-use minfs_client::proto::object_keys::{MAX_KEY_BYTES, NOTIFICATION};
+use minfs_client::proto::objects::object_keys::{MAX_KEY_BYTES, NOTIFICATION};
 use serde::{Deserialize, Serialize};
 
 pub(crate) const CREATED: &str = "ObjectCreated:Put";

@@ -27,7 +27,7 @@ use crate::events::outbox::{Room, Subject};
 use crate::events::rules::{COMPLETED, CREATED, DELETED, MARKED};
 use crate::events::targets::Target;
 use crate::store::attributes::Attributes;
-use crate::store::delete::{ERASED, EVENTS};
+use crate::store::changes::delete::{ERASED, EVENTS};
 use crate::store::session::Session;
 use crate::store::settings::Versioning;
 

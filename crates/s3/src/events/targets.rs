@@ -9,13 +9,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-use minfs_client::proto::object_keys::is_bucket_name;
-use minfs_daemon::metrics::Labeled;
-use minfs_daemon::metrics::prometheus_client::metrics::counter::ConstCounter;
-use minfs_daemon::metrics::prometheus_client::metrics::gauge::ConstGauge;
-use minfs_daemon::metrics::prometheus_client::registry::{Registry, Unit};
+use minfs_client::proto::objects::object_keys::is_bucket_name;
+use minfs_daemon::observability::metrics::Labeled;
+use minfs_daemon::observability::metrics::prometheus_client::metrics::counter::ConstCounter;
+use minfs_daemon::observability::metrics::prometheus_client::metrics::gauge::ConstGauge;
+use minfs_daemon::observability::metrics::prometheus_client::registry::{Registry, Unit};
 use minfs_daemon::outbound;
-use minfs_daemon::yaml::{self, Secret};
+use minfs_daemon::settings::yaml::{self, Secret};
 use serde::Deserialize;
 
 use crate::events::outbox::{Outbox, Receiver};

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use http::{HeaderMap, header};
-use minfs_client::proto::metadata::ANONYMOUS;
+use minfs_client::proto::transport::metadata::ANONYMOUS;
 
 use crate::handlers::fields::{text_of, url_encoded};
 use crate::memory::Reserved;
@@ -15,7 +15,7 @@ use crate::store::session::Session;
 use crate::store::settings::BucketSettings;
 
 /// The context of an authorized request: the caller's session and the gateway's settings. A handler gets it from
-/// [`Authorizer`](super::authorizer::Authorizer).
+/// [`Authorizer`](super::access::authorizer::Authorizer).
 #[derive(Clone)]
 pub(crate) struct Call {
     pub(crate) session: Session,

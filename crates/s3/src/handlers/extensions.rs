@@ -4,7 +4,7 @@ use http::Uri;
 use quick_xml::escape::escape;
 use s3s::{S3Response, S3Result};
 
-use crate::handlers::authorizer::{Authorizer, InBucket};
+use crate::handlers::access::authorizer::{Authorizer, InBucket};
 use crate::handlers::call::Call;
 use crate::handlers::fields::parameters_of;
 use crate::store::attributes::Attributes;

@@ -2,7 +2,7 @@
 
 use http::{HeaderMap, StatusCode, Uri};
 use minfs_client::files::time_of;
-use minfs_client::proto::imported::Imported;
+use minfs_client::proto::objects::imported::Imported;
 use minfs_client::proto::v1::ObjectVersion;
 use minfs_client::{Moment, Node};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};

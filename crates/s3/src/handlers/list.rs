@@ -6,7 +6,7 @@ use minfs_client::proto::v1::{FoundObject, Position};
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
-use crate::handlers::authorizer::Authorizer;
+use crate::handlers::access::authorizer::Authorizer;
 use crate::handlers::call::Call;
 use crate::handlers::extensions::{ListedMetadata, response_with};
 use crate::handlers::fields::{Encoding, for_xml, key_of_marker, last_modified, limit, owner, parameters_of};

@@ -8,7 +8,7 @@ use s3s::dto::*;
 use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
 use time::OffsetDateTime;
 
-use crate::handlers::authorizer::Authorizer;
+use crate::handlers::access::authorizer::Authorizer;
 use crate::handlers::call::Call;
 use crate::handlers::errors::custom_error;
 use crate::handlers::fields::{is_true, text_of};

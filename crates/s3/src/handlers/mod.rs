@@ -31,29 +31,17 @@
 //! 25. `configuration`: CORS rules and lifecycle rules
 //! 26. `notifications`: the rules that select which events a bucket sends
 
-pub(crate) mod acl;
-pub(crate) mod authorizer;
+pub(crate) mod access;
 pub(crate) mod buckets;
 pub(crate) mod call;
 pub(crate) mod checksums;
 pub(crate) mod conditions;
-pub(crate) mod configuration;
-pub(crate) mod content;
-pub(crate) mod copy;
-pub(crate) mod delete;
 pub(crate) mod encryption;
 pub(crate) mod errors;
 pub(crate) mod extensions;
-pub(crate) mod facts;
 pub(crate) mod fields;
 pub(crate) mod list;
 pub(crate) mod lock;
-pub(crate) mod multipart;
-pub(crate) mod notifications;
-pub(crate) mod policy;
-pub(crate) mod properties;
-pub(crate) mod read;
-pub(crate) mod rename;
+pub(crate) mod objects;
 pub(crate) mod tags;
 pub(crate) mod versions;
-pub(crate) mod write;

@@ -6,12 +6,13 @@ use http::HeaderMap;
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
-use crate::handlers::authorizer::Authorizer;
+use crate::handlers::access::authorizer::Authorizer;
 use crate::handlers::call::Call;
 use crate::handlers::fields::{for_xml, no_content, tags_in};
 use crate::policy::actions::Action;
+use crate::store::buckets;
+use crate::store::changes::fields;
 use crate::store::settings::bucket_attributes;
-use crate::store::{buckets, fields};
 
 /// These four limits match AWS: the number of tags on an object and on a bucket, and the number of characters in a
 /// tag's name and in its value.

@@ -1,11 +1,11 @@
 //! Lists the versions of objects.
 
-use minfs_client::proto::object_keys::version_id;
+use minfs_client::proto::objects::object_keys::version_id;
 use s3s::dto::*;
 use s3s::xml::Serializer;
 use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
 
-use crate::handlers::authorizer::Authorizer;
+use crate::handlers::access::authorizer::Authorizer;
 use crate::handlers::extensions::{ListedMetadata, MoreElements, response_with};
 use crate::handlers::fields::{Encoding, for_xml, key_of_marker, last_modified, owner, time_of_marker};
 use crate::handlers::list::page_of;

@@ -15,9 +15,9 @@ use s3s::stream::ByteStream;
 use s3s::{Body, S3Result, s3_error};
 
 use crate::handlers::call::Trailers;
-use crate::handlers::content::{SHA256, SHA256_OF_NOTHING, of_body};
 use crate::handlers::errors::custom_error;
 use crate::handlers::fields::text_of;
+use crate::handlers::objects::content::{SHA256, SHA256_OF_NOTHING, of_body};
 use crate::http::caller::Caller;
 use crate::http::chunks::{self, Chain};
 

@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use minfs_client::keys::{Keys, ScopedKey, TemporaryKey};
-use minfs_client::proto::metadata::ANONYMOUS;
+use minfs_client::proto::transport::metadata::ANONYMOUS;
 use s3s::auth::{Credentials, S3Auth, SecretKey};
 use s3s::{S3Error, S3Result, s3_error};
 
-use crate::handlers::facts::Peer;
+use crate::handlers::access::facts::Peer;
 use crate::store::error::StoreError;
 use crate::store::session::Scope;
 

@@ -16,8 +16,8 @@ use s3s::dto::StreamingBlob;
 use s3s::{Body, S3Error, S3Result, s3_error};
 
 use crate::handlers::call::Trailers;
-use crate::handlers::content::{SHA256_OF_NOTHING, of_body};
 use crate::handlers::fields::text_of;
+use crate::handlers::objects::content::{SHA256_OF_NOTHING, of_body};
 use crate::http::caller::Caller;
 use crate::http::signature::field_in;
 use crate::presign::{SigningKey, is_same_signature, sha256_of};

@@ -7,11 +7,14 @@ use s3s::dto::*;
 use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::{Body, HttpResponse, S3, S3Request, S3Response, S3Result, s3_error};
 
-use crate::handlers;
-use crate::handlers::authorizer::Authorizer;
+use crate::handlers::access::authorizer::Authorizer;
+use crate::handlers::access::facts::{Facts, Peer};
+use crate::handlers::access::{acl, policy};
+use crate::handlers::buckets::{self, configuration, notifications};
 use crate::handlers::call::{Call, Trailers};
 use crate::handlers::errors::writable;
-use crate::handlers::facts::{Facts, Peer};
+use crate::handlers::objects::{content, copy, delete, multipart, read, write};
+use crate::handlers::{encryption, list, lock, tags, versions};
 use crate::http::gateway::Gateway;
 use crate::http::host::is_virtual_host;
 use crate::http::operations::{FORM, Operation};
@@ -91,7 +94,7 @@ impl Handlers {
                 .map(|(name, value)| (name.clone(), value.clone()))
                 .collect();
             // Nothing checks the file against a field with this name.
-            admitted.headers.remove(handlers::content::SHA256);
+            admitted.headers.remove(content::SHA256);
         }
         request.headers.extend(admitted.headers);
         let call = Call {
@@ -134,7 +137,7 @@ macro_rules! requests {
                             let key = None$(.or(Some(request.input.$key.as_str())))?;
                             let caller = &caller.allow(Action::$action, &request.input.bucket, key).await?;
                         )?
-                        handlers::$module::$name(caller, request).await
+                        $module::$name(caller, request).await
                     };
                     answer.await.map_err(writable)
                 }

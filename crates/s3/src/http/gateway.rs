@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use http::Method;
-use minfs_client::proto::object_keys::is_bucket_name;
+use minfs_client::proto::objects::object_keys::is_bucket_name;
 use minfs_security::Tls;
 use s3s::S3Result;
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::S3ServiceBuilder;
 
 use crate::events::targets::Webhooks;
-use crate::handlers::authorizer::{not_public, settings_of};
+use crate::handlers::access::authorizer::{not_public, settings_of};
 use crate::http::guard::Guard;
 use crate::http::host::{BucketNames, Domains};
 use crate::memory::Memory;
@@ -34,7 +34,7 @@ pub(crate) struct Gateway {
     pub(crate) allows_sse_c: bool,
     pub(crate) sign_on: Option<Arc<minfs_sign_on::SignOn>>,
     pub(crate) webhooks: Arc<Webhooks>,
-    pub(crate) problems: minfs_daemon::problems::Problems,
+    pub(crate) problems: minfs_daemon::observability::problems::Problems,
 }
 
 impl Gateway {

@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use minfs_daemon::record::{Author, Recorder};
+use minfs_daemon::observability::record::{Author, Recorder};
 use minfs_security::Guesses;
 use s3s::{S3Result, s3_error};
 use tokio::time::{Instant, sleep_until};

@@ -2,7 +2,7 @@
 //! the path.
 
 use http::{HeaderMap, Request, Uri, header};
-use minfs_client::proto::object_keys::is_bucket_name;
+use minfs_client::proto::objects::object_keys::is_bucket_name;
 use percent_encoding::percent_decode_str;
 use s3s::S3Result;
 use s3s::host::{S3Host, VirtualHost};

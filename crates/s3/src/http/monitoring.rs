@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use futures::future::BoxFuture;
 use minfs_client::Error;
 use minfs_daemon::connections::ConnectionMetrics;
-use minfs_daemon::metrics::prometheus_client::metrics::counter::ConstCounter;
-use minfs_daemon::metrics::prometheus_client::registry::{Registry, Unit};
-use minfs_daemon::metrics::{Durations, Labeled, certificates, registry};
 use minfs_daemon::monitoring::Monitored;
+use minfs_daemon::observability::metrics::prometheus_client::metrics::counter::ConstCounter;
+use minfs_daemon::observability::metrics::prometheus_client::registry::{Registry, Unit};
+use minfs_daemon::observability::metrics::{Durations, Labeled, certificates, registry};
 
 use crate::http::gateway::Gateway;
 

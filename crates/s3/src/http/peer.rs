@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use http::HeaderMap;
 use ipnet::IpNet;
 
-use crate::handlers::facts::Peer;
+use crate::handlers::access::facts::Peer;
 use crate::handlers::fields::text_of;
 
 /// Returns the real client of a request. If `connection` comes from a trusted proxy, the client is taken from the

@@ -18,8 +18,8 @@ use s3s::{Body, HttpResponse};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep};
 
+use crate::handlers::access::facts::Peer;
 use crate::handlers::errors::writable;
-use crate::handlers::facts::Peer;
 use crate::http::admission::operation_of;
 use crate::http::answers;
 use crate::http::caller::Caller;

@@ -15,13 +15,13 @@ use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::stream::ByteStream;
 use s3s::{Body, HttpResponse, S3Request, S3Response, S3Result, s3_error};
 
-use crate::handlers::authorizer::not_public;
-use crate::handlers::configuration::parse_lifecycle;
-use crate::handlers::content::{Announced, SHA256, SHA256_OF_NOTHING, whole_body};
+use crate::handlers::access::authorizer::not_public;
+use crate::handlers::buckets::configuration::parse_lifecycle;
 use crate::handlers::errors::writable;
 use crate::handlers::extensions::MoreElements;
 use crate::handlers::fields::text_of;
-use crate::handlers::properties::{STORED_HEADERS, protect_encoded_words};
+use crate::handlers::objects::content::{Announced, SHA256, SHA256_OF_NOTHING, whole_body};
+use crate::handlers::objects::properties::{STORED_HEADERS, protect_encoded_words};
 use crate::http::admission::{add_headers_of_query, admit, is_of_signature};
 use crate::http::caller::Caller;
 use crate::http::dispatch::{Admitted, NoHandlers, answer_of, dispatcher};
@@ -32,8 +32,8 @@ use crate::http::operations::{Level, Operation};
 use crate::http::signature::{Signature, check_date};
 use crate::http::{aside, regions, signature_v2, xml};
 use crate::memory::Reserved;
+use crate::store::changes::write::MAX_PUT;
 use crate::store::clock::now_ms;
-use crate::store::write::MAX_PUT;
 
 /// An XML body longer than this many bytes is checked on a blocking thread, instead of in the async task.
 const CHECKED_HERE: usize = 64 << 10;

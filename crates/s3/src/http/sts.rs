@@ -10,8 +10,8 @@ use minfs_sign_on::{Refusal, SignInServer, SignedIn};
 use quick_xml::escape::escape;
 use s3s::{Body, HttpResponse};
 
-use crate::handlers::content::whole_body;
 use crate::handlers::fields::is_forbidden_in_xml;
+use crate::handlers::objects::content::whole_body;
 use crate::http::gateway::Gateway;
 use crate::http::host::level_of;
 use crate::http::operations::Level;

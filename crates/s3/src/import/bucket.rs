@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use minfs_client::proto::object_keys::{BUCKET_TAGS, CORS, LIFECYCLE, VERSIONING};
+use minfs_client::proto::objects::object_keys::{BUCKET_TAGS, CORS, LIFECYCLE, VERSIONING};
 use minfs_client::proto::v1::BucketLock;
 use minfs_client::{AttributeChange, Node, Operation};
 use s3s::dto::{CORSConfiguration, ObjectLockConfiguration, PublicAccessBlockConfiguration};
@@ -18,7 +18,7 @@ use super::key::has_common_version;
 use super::report::{Event, ImportError, Result};
 use super::run::Run;
 use super::source::{Address, Source, parse, tags_in};
-use crate::handlers::configuration::{from_xml, parse_lifecycle, translated};
+use crate::handlers::buckets::configuration::{from_xml, parse_lifecycle, translated};
 use crate::handlers::lock::default_of;
 use crate::http::operations::{CORS_ELEMENTS, LIFECYCLE_ELEMENTS};
 use crate::http::xml::plain_xml;
@@ -27,9 +27,9 @@ use crate::policy::document::Policy;
 use crate::policy::quirks::Quirk;
 use crate::store::directories::{require, set_attributes};
 use crate::store::error::StoreError;
-use crate::store::packed_rules::PackedRules;
-use crate::store::rules::RawRules;
 use crate::store::settings::Cors;
+use crate::store::settings::packed_rules::PackedRules;
+use crate::store::settings::rules::RawRules;
 use crate::store::{access, buckets};
 
 /// The extended attribute of a bucket with the hashes of its imported settings, as JSON.

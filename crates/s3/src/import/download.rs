@@ -20,8 +20,8 @@ use super::source::{Address, BREAKS, Source, SourceVersion, etag_in, length_of};
 use crate::handlers::checksums::checksums_in;
 use crate::handlers::fields::text_of;
 use crate::store::attributes::MAX_PARTS;
+use crate::store::changes::write::UploadBody;
 use crate::store::checksums::{StoredChecksum, Summing};
-use crate::store::write::UploadBody;
 
 /// The number of parts whose sizes are asked for at once.
 const PARTS_AT_ONCE: usize = 8;

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use minfs_client::proto::admin::Right;
-use minfs_client::proto::object_keys::{is_bucket_name, path_of};
+use minfs_client::proto::objects::object_keys::{is_bucket_name, path_of};
 use serde_json::Value;
 
 use crate::policy::actions::{Action, Subject};

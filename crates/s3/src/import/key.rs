@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use minfs_client::proto::object_keys::{NULL, stamp_of};
+use minfs_client::proto::objects::object_keys::{NULL, stamp_of};
 use minfs_client::proto::v1::{Condition, DeleteObject, ObjectVersion};
 use minfs_client::{Error, Operation, Reason};
 
@@ -27,10 +27,11 @@ use super::run::Run;
 use super::source::SourceVersion;
 use super::version::Version;
 use crate::store::attributes::{Attributes, etag_of, is_token};
+use crate::store::changes::delete;
 use crate::store::clock::now_ms;
 use crate::store::conditions::{ETags, WritePrecondition, condition_of};
 use crate::store::error::StoreError;
-use crate::store::{delete, list};
+use crate::store::list;
 
 /// How often a key is listed and tried, if it changes meanwhile.
 const ATTEMPTS: usize = 4;

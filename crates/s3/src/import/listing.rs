@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 
-use minfs_client::proto::object_keys::NULL;
+use minfs_client::proto::objects::object_keys::NULL;
 use minfs_client::proto::v1::ObjectVersion;
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;

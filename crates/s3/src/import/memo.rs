@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use minfs_client::Node;
-use minfs_client::proto::imported::Imported;
-use minfs_client::proto::object_keys::ATTRIBUTES;
+use minfs_client::proto::objects::imported::Imported;
+use minfs_client::proto::objects::object_keys::ATTRIBUTES;
 use minfs_client::proto::v1::ObjectVersion;
 use serde::Serialize;
 use serde_json::value::RawValue;

@@ -1,7 +1,7 @@
 //! Copies buckets from another S3 server into the cluster. `minfs import` calls [`Import`].
 //!
 //! The import keeps no state beside the data. Each version that it stores has a
-//! [record](minfs_client::proto::imported) of its origin, which is committed with the version. So a run can be killed at
+//! [record](minfs_client::proto::objects::imported) of its origin, which is committed with the version. So a run can be killed at
 //! any point, and a later run can tell imported versions from those that were written at MinFS.
 //!
 //! A module imports only modules before it in this list.
@@ -36,7 +36,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use minfs_client::Error;
 use minfs_client::files::{Files, TransferOptions};
-use minfs_client::proto::object_keys::{is_bucket_name, key_of};
+use minfs_client::proto::objects::object_keys::{is_bucket_name, key_of};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 

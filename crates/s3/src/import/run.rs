@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use minfs_client::files::Files;
-use minfs_client::proto::object_keys::NULL;
+use minfs_client::proto::objects::object_keys::NULL;
 use tokio::sync::Semaphore;
 
 use super::report::{Event, ImportError, Listener, Result};

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use http::header::{ACCESS_CONTROL_ALLOW_ORIGIN, ORIGIN, VARY};
 use http::{HeaderMap, HeaderValue};
 use minfs_backup::remote::Remote;
-use minfs_client::proto::object_keys::NULL;
+use minfs_client::proto::objects::object_keys::NULL;
 use percent_encoding::utf8_percent_encode;
 use s3s::dto::Tagging;
 use serde::Deserialize;
@@ -16,7 +16,7 @@ use time::format_description::well_known::Rfc3339;
 use tokio::sync::OnceCell;
 
 use super::report::{ImportError, Result};
-use crate::handlers::configuration::from_xml;
+use crate::handlers::buckets::configuration::from_xml;
 use crate::handlers::fields::{text_of, url_encoded};
 use crate::presign::IN_QUERY;
 

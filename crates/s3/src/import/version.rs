@@ -6,7 +6,7 @@ use bytes::{Buf, Bytes};
 use futures::{StreamExt, TryStreamExt};
 use http::HeaderMap;
 use minfs_client::Node;
-use minfs_client::proto::object_keys::{NULL, stamp_of, version_id};
+use minfs_client::proto::objects::object_keys::{NULL, stamp_of, version_id};
 use minfs_client::proto::v1::RetentionMode;
 use tokio::sync::SemaphorePermit;
 
@@ -18,14 +18,15 @@ use super::source::{Address, SourceVersion, milliseconds};
 use crate::handlers::checksums::checksums_in;
 use crate::handlers::fields::text_of;
 use crate::handlers::lock::mode_named;
-use crate::handlers::properties::{STORAGE_CLASSES, STORED_HEADERS};
+use crate::handlers::objects::properties::{STORAGE_CLASSES, STORED_HEADERS};
 use crate::store::attributes::{Attributes, MAX_METADATA, OfContent, imported, is_token, stored_at};
+use crate::store::changes::fields;
+use crate::store::changes::write::{self, NewObject};
 use crate::store::clock::now_ms;
 use crate::store::conditions::WritePrecondition;
 use crate::store::lock::{self, Lock};
 use crate::store::objects::{Find, Object};
-use crate::store::write::{self, NewObject};
-use crate::store::{fields, versions};
+use crate::store::versions;
 
 /// A version with more bytes than this counts as large.
 const LARGE: u64 = 256 << 10;

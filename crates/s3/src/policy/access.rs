@@ -35,7 +35,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use minfs_client::Node;
-use minfs_client::proto::object_keys::acl_place;
+use minfs_client::proto::objects::object_keys::acl_place;
 use serde::{Deserialize, Serialize};
 
 use super::acl::{Acl, Grantee, ObjectAcl, Permission};

@@ -11,8 +11,8 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use minfs_client::proto::imported::{IMPORTED, IMPORTED_MARKER, Imported};
-use minfs_client::proto::object_keys::{ATTRIBUTES, PART_SIZES};
+use minfs_client::proto::objects::imported::{IMPORTED, IMPORTED_MARKER, Imported};
+use minfs_client::proto::objects::object_keys::{ATTRIBUTES, PART_SIZES};
 use minfs_client::{AttributeChange, Kind, Node};
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,7 @@
 //! Creates, lists, configures and deletes buckets. A bucket is a directory directly below the gateway's root.
 
 use minfs_client::proto::admin::Right;
-use minfs_client::proto::object_keys::{MAX_KEY_BYTES, UPLOADS, expires_versions};
+use minfs_client::proto::objects::object_keys::{MAX_KEY_BYTES, UPLOADS, expires_versions};
 use minfs_client::proto::v1::{BucketLock, ConfigureBucket, SetRules};
 use minfs_client::{AttributeChange, Error, Kind, Node, Operation, Reason};
 use serde::Serialize;
@@ -11,11 +11,11 @@ use crate::store::access;
 use crate::store::directories::{create_directory, delete, set_attributes};
 use crate::store::error::{Result, StoreError};
 use crate::store::list::{self, ListParameters};
-use crate::store::packed_rules::PackedRules;
-use crate::store::rules::RawRules;
+use crate::store::multipart::uploads;
 use crate::store::session::Session;
+use crate::store::settings::packed_rules::PackedRules;
+use crate::store::settings::rules::RawRules;
 use crate::store::settings::{BucketSettings, Versioning, bucket_attributes};
-use crate::store::uploads;
 
 /// The number of directories that are removed in one request.
 const REMOVED_AT_ONCE: usize = 500;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use minfs_client::proto::object_keys::{IMPLICIT, ITSELF};
+use minfs_client::proto::objects::object_keys::{IMPLICIT, ITSELF};
 use minfs_client::proto::v1::{
     Create, Delete, MoveInside, Require, Restore, SetAttributes, SetRules, Target,
 };

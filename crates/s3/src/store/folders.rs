@@ -5,7 +5,7 @@
 //! files have versions, and only a file write gets its own version id when several clients write the same key
 //! concurrently.
 
-use minfs_client::proto::object_keys::{FOLDER, IMPLICIT};
+use minfs_client::proto::objects::object_keys::{FOLDER, IMPLICIT};
 use minfs_client::{Error, Kind, Reason};
 
 use crate::store::attributes::{Attributes, stored_at};

@@ -11,19 +11,21 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, stream};
-use minfs_client::proto::object_keys::{LIFECYCLE, expires_versions};
+use minfs_client::proto::objects::object_keys::{LIFECYCLE, expires_versions};
 use minfs_client::proto::v1::{DeleteVersion, ObjectVersion};
 use minfs_client::{Error, Kind, Moment, Node, Operation, Reason};
 
 use crate::store::attributes::Attributes;
+use crate::store::buckets;
+use crate::store::changes::delete;
 use crate::store::clock::{ExpiryClock, now_ms};
 use crate::store::error::{Result, StoreError};
 use crate::store::list::{self, ListParameters};
+use crate::store::multipart::uploads;
 use crate::store::objects::{arrival_ms, last_modified_ms, size_of_object};
-use crate::store::rules::{DAY_MS, Expiration, Filter, NoncurrentExpiration, Rule};
 use crate::store::session::Session;
+use crate::store::settings::rules::{DAY_MS, Expiration, Filter, NoncurrentExpiration, Rule};
 use crate::store::settings::{BucketSettings, Versioning};
-use crate::store::{buckets, delete, uploads};
 
 /// How often the rules are applied.
 const INTERVAL: Duration = Duration::from_hours(1);

@@ -27,7 +27,7 @@
 
 use std::time::Duration;
 
-use minfs_client::proto::object_keys::{MAX_KEY_BYTES, version_id};
+use minfs_client::proto::objects::object_keys::{MAX_KEY_BYTES, version_id};
 use minfs_client::proto::v1::{FoundObject, ListObjectsRequest, ObjectVersion, Position, Target};
 use minfs_client::{Node, Reason};
 use tokio::time::Instant;

@@ -1,7 +1,7 @@
 //! Retentions and legal holds. The MetaServers enforce them.
 
 use minfs_client::Operation;
-use minfs_client::proto::object_keys::version_id;
+use minfs_client::proto::objects::object_keys::version_id;
 use minfs_client::proto::v1::{ChangeVersion, ObjectLock, Retention};
 use serde::{Deserialize, Serialize};
 

@@ -38,32 +38,22 @@
 //! 30. `lifecycle`: applies lifecycle rules
 
 pub(crate) mod access;
-pub(crate) mod append;
 pub(crate) mod attributes;
 pub(crate) mod buckets;
+pub(crate) mod changes;
 pub(crate) mod checksums;
 pub(crate) mod clock;
-pub(crate) mod complete;
 pub(crate) mod conditions;
-pub(crate) mod copy;
-pub(crate) mod copy_part;
-pub(crate) mod delete;
 pub(crate) mod directories;
 pub(crate) mod error;
-pub(crate) mod fields;
 pub(crate) mod folders;
-pub(crate) mod known;
 pub(crate) mod lifecycle;
 pub(crate) mod list;
 pub(crate) mod lock;
+pub(crate) mod multipart;
 pub(crate) mod objects;
-pub(crate) mod packed_rules;
-pub(crate) mod rename;
-pub(crate) mod rules;
 pub(crate) mod sealed;
 pub(crate) mod session;
 pub(crate) mod settings;
-pub(crate) mod uploads;
 mod users;
 pub(crate) mod versions;
-pub(crate) mod write;

@@ -5,7 +5,7 @@ use std::ops::Range;
 use futures::StreamExt;
 use futures::stream;
 use minfs_client::files::{Files, Opened, TransferError};
-use minfs_client::proto::object_keys::{IMPLICIT, ITSELF, NULL, version_id};
+use minfs_client::proto::objects::object_keys::{IMPLICIT, ITSELF, NULL, version_id};
 use minfs_client::{ByteRange, Error, Kind, Moment, Node, Reason};
 
 use crate::store::attributes::{Attributes, MAX_PARTS, etag_of, imported, stored_at};

@@ -6,15 +6,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use minfs_client::files::Files;
 use minfs_client::grants::Grants;
 use minfs_client::proto::admin::{Grant, Right};
-use minfs_client::proto::metadata::GATEWAY_ITSELF;
-use minfs_client::proto::object_keys;
+use minfs_client::proto::objects::object_keys;
+use minfs_client::proto::transport::metadata::GATEWAY_ITSELF;
 use minfs_client::proto::v1::SetRules;
 use minfs_client::{Client, Error, Kind, Node, Operation, Reason, Target};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::store::error::{Result, StoreError};
-use crate::store::known::{KnownBuckets, KnownUsers, needed_of};
 use crate::store::settings::BucketSettings;
+use crate::store::settings::known::{KnownBuckets, KnownUsers, needed_of};
 
 /// The maximum number of attempts when concurrent requests change the same objects or directories.
 pub(crate) const TRIES: usize = 8;

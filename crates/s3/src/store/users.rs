@@ -9,8 +9,8 @@ use minfs_client::proto::admin::{FindUsersRequest, FindUsersResponse};
 use minfs_client::proto::limits::MAX_FOUND_USERS;
 
 use super::error::Result;
-use super::known::{KNOWN_FOR, KnownUsers};
 use super::session::Store;
+use super::settings::known::{KNOWN_FOR, KnownUsers};
 
 impl Store {
     fn fresh_users(&self) -> MutexGuard<'_, KnownUsers> {

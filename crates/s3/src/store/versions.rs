@@ -28,7 +28,7 @@
 //! The trade-off is that versions belong to their directory: renaming a directory outside of S3 moves its versions too,
 //! even out of the bucket.
 
-use minfs_client::proto::object_keys::{NULL, stamp_of};
+use minfs_client::proto::objects::object_keys::{NULL, stamp_of};
 use minfs_client::proto::v1::{ObjectVersion, Position};
 use minfs_client::{Error, Kind, Moment};
 

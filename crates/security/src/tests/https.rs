@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use ring::digest::{SHA256, digest};
 
 use super::*;
-use crate::certificates::{CERTIFICATE, KEY};
+use crate::pki::certificates::{CERTIFICATE, KEY};
 
 const DAY: Duration = Duration::from_hours(24);
 

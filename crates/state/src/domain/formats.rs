@@ -185,7 +185,7 @@ pub const WITH_GUARDED_SAVES: u32 = 17;
 /// An access key has a label, and the time of its last use.
 pub const WITH_KEY_LABELS: u32 = 17;
 /// A version or a delete marker can record its id and its time at another S3 server.
-pub const WITH_IMPORTS: u32 = minfs_proto::imported::FORMAT;
+pub const WITH_IMPORTS: u32 = minfs_proto::objects::imported::FORMAT;
 /// A user can be limited to some S3 actions in a bucket. An S3 gateway then follows no link into that bucket for her.
 pub const WITH_LIMITED_ACTIONS: u32 = 17;
 /// The id of an access key can have punctuation marks.

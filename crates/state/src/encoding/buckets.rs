@@ -1,7 +1,7 @@
 //! Converts S3 bucket settings and object locks to and from the messages of `minfs.proto`.
 
 use minfs_proto::limits::{MAX_ACCESS_BYTES, MAX_RETENTION_YEARS};
-use minfs_proto::object_keys::{CHANGING_FIELDS, MAX_KEY_BYTES};
+use minfs_proto::objects::object_keys::{CHANGING_FIELDS, MAX_KEY_BYTES};
 use minfs_proto::v1;
 
 use super::operations::{key_from_proto, target_from_proto, target_to_proto};

@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 
 use minfs_proto::blocks::MAX_INLINE_BYTES;
+use minfs_proto::data::shards::Scheme;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
-use minfs_proto::imported::Imported;
 use minfs_proto::limits::MAX_AVOIDED;
-use minfs_proto::object_keys::MAX_KEY_BYTES;
+use minfs_proto::objects::imported::Imported;
+use minfs_proto::objects::object_keys::MAX_KEY_BYTES;
 use minfs_proto::path::{CleanPath, MAX_NAME_BYTES, MAX_PATH_BYTES};
-use minfs_proto::shards::Scheme;
 use minfs_proto::v1;
 use minfs_proto::v1::operation::Operation as P;
 

@@ -6,9 +6,9 @@
 //! The state hash covers these bytes, so all nodes must encode a record identically. An incompatible change needs a new
 //! [`FORMAT`](encoding::FORMAT).
 
+use minfs_proto::data::shards::Scheme;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
 use minfs_proto::raft as pb;
-use minfs_proto::shards::Scheme;
 use prost::Message;
 
 use super::StorageError;

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use heed::MdbError;
-use minfs_proto::state_hash::StateHash;
+use minfs_proto::cluster::state_hash::StateHash;
 
 use crate::encoding::DecodeError;
 

@@ -14,8 +14,8 @@ use std::time::Instant;
 use std::{io, thread};
 
 use heed::{Env, EnvFlags, EnvOpenOptions, WithoutTls};
-use minfs_daemon::durable;
-use minfs_proto::state_hash::StateHash;
+use minfs_daemon::disk::durable;
+use minfs_proto::cluster::state_hash::StateHash;
 
 use super::tables::view::ScanResult;
 use super::tables::{Layout, StateTxn, StateView, TABLES, put_records};

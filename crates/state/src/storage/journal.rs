@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use minfs_daemon::usable_memory::budget;
+use minfs_daemon::host::usable_memory::budget;
 use tokio::sync::watch;
 
 use crate::domain::command::{ClientOp, Op, UpkeepOp};

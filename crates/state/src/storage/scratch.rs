@@ -5,7 +5,7 @@ use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use minfs_proto::state_hash::Record;
+use minfs_proto::cluster::state_hash::Record;
 
 use super::StorageError;
 use super::generation::Generation;

@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use minfs_daemon::durable;
+use minfs_daemon::disk::durable;
+use minfs_proto::cluster::state_hash::StateHash;
 use minfs_proto::raft as pb;
-use minfs_proto::state_hash::StateHash;
 use prost::Message;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 

@@ -40,7 +40,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io, thread};
 
-use minfs_daemon::durable;
+use minfs_daemon::disk::durable;
 
 use super::error::{REFILL_HINT, StorageError};
 use super::generation::{DATA_FILE, Generation, remove_dir};

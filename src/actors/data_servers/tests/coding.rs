@@ -10,8 +10,8 @@
 
 use std::collections::BTreeMap;
 
-use minfs_proto::reports::{BlockChanges, digest_of};
-use minfs_proto::shards::Scheme;
+use minfs_proto::data::reports::{BlockChanges, digest_of};
+use minfs_proto::data::shards::Scheme;
 use minfs_state::domain::blocks::failure_domains::{FailureDomains, spread};
 use minfs_state::domain::blocks::placement::plan_shards;
 use minfs_state::domain::blocks::replicas::replicas_of;

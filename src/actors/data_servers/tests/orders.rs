@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::testing::removal;
-use minfs_proto::reports::{BlockChanges, digest_of};
+use minfs_proto::data::reports::{BlockChanges, digest_of};
 
 impl Harness {
     pub(super) async fn all_reports(&self) -> DataServerReports {

@@ -1,6 +1,6 @@
 //! Which DataServers the sealer must hear before it seals a block, according to the registry's reports.
 
-use minfs_proto::reports::BlockChanges;
+use minfs_proto::data::reports::BlockChanges;
 use minfs_state::domain::tables::ReadTables;
 
 use super::*;

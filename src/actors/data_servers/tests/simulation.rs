@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use minfs_proto::reports::{BlockChanges, digest_of};
+use minfs_proto::data::reports::{BlockChanges, digest_of};
 use minfs_state::domain::blocks::replicas::replicas_of;
 use minfs_state::domain::command::Outcome;
 use minfs_state::domain::upkeep::balance::Relocations;

@@ -10,11 +10,11 @@ use minfs_daemon::connections::Encoded;
 use minfs_proto::dfs::{
     FinalizeWriteRequest, GetBlockLocationsRequest, GetBlockLocationsResponse, SimpleResponse,
 };
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::BlockId;
 use minfs_proto::path::CleanPath;
-use minfs_proto::refusals;
 use minfs_proto::v1;
-use minfs_security::tickets::Operation;
+use minfs_security::callers::tickets::Operation;
 use minfs_state::domain::access::rights::Demand;
 use minfs_state::domain::command::{ClientOp, Outcome, Refusal, Target};
 use minfs_state::domain::state::{BlockRun, Stamp};
@@ -28,10 +28,10 @@ use tokio::time::timeout;
 
 use super::old_clients::{self, old_port};
 use super::overwrites;
-use crate::gateway::allocations::{check_size, list_allocated};
 use crate::gateway::backend::Backend;
+use crate::gateway::blocks::allocations::{check_size, list_allocated};
+use crate::gateway::blocks::locator::{Locator, check_served, expect_blocks};
 use crate::gateway::call::Call;
-use crate::gateway::locator::{Locator, check_served, expect_blocks};
 use crate::gateway::scanner::ScanError;
 use crate::gateway::status::{Failure, success};
 

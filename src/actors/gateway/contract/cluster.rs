@@ -2,11 +2,11 @@
 
 use std::time::Instant;
 
-use minfs_proto::address::HostPort;
 use minfs_proto::dfs::{
     ClusterInfo, DataServerMsg, GetClusterInfoRequest, GetClusterInfoResponse, GetLeaderResponse,
     MetaServerMsg,
 };
+use minfs_proto::transport::address::HostPort;
 
 use crate::data_servers::messages::DataServerReport;
 use crate::gateway::backend::Backend;

@@ -17,7 +17,7 @@ use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::backend::Backend;
-use super::heartbeats;
+use super::reports::heartbeats;
 use super::status::{Failure, status_of};
 
 mod blocks;
@@ -147,6 +147,8 @@ impl Reports for MetaService {
         &self,
         request: Request<OfferBlocksRequest>,
     ) -> Result<Response<OfferBlocksResponse>, Status> {
-        self.0.dispatch(request, super::offers::offer_blocks).await
+        self.0
+            .dispatch(request, super::reports::offers::offer_blocks)
+            .await
     }
 }

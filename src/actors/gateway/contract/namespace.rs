@@ -9,8 +9,8 @@ use minfs_proto::dfs::{
     CreateNodeRequest, DeleteNodeRequest, FileType, GetNodeInfoRequest, ListDirectoryRequest, ReplicaData,
     SimpleResponse, StatInfo,
 };
+use minfs_proto::errors::refusals;
 use minfs_proto::path::CleanPath;
-use minfs_proto::refusals;
 use minfs_state::domain::access::rights::Visibility;
 use minfs_state::domain::command::{AttributeChange, ClientOp, NewKind, Outcome, Refusal};
 use minfs_state::domain::state::{Entry, EntryKind, Stamp};
@@ -20,8 +20,8 @@ use minfs_state::storage::tables::view::{FileSummary, Listed};
 
 use super::old_clients::old_port;
 use crate::gateway::backend::Backend;
+use crate::gateway::blocks::locator::Locator;
 use crate::gateway::call::Call;
-use crate::gateway::locator::Locator;
 use crate::gateway::rights::ReadAccess;
 use crate::gateway::scanner::{ScanError, entry_at};
 use crate::gateway::status::{Failure, success};

@@ -2,19 +2,19 @@
 //! server's port for old clients. Old DataServers have only one port, so their addresses stay unchanged.
 
 use minfs_daemon::connections::Encoded;
-use minfs_proto::address::HostPort;
 use minfs_proto::admin::ReportBlocksResponse;
 use minfs_proto::dfs::{
     GetBlockLocationsResponse, GetClusterInfoResponse, GetLeaderResponse, GetReplicationInfoResponse,
     HeartbeatResponse, MetaServerMsg,
 };
-use minfs_security::old_clients::{address_for_old_clients, port_for_old_clients};
+use minfs_proto::transport::address::HostPort;
+use minfs_security::transport::old_clients::{address_for_old_clients, port_for_old_clients};
 use prost::Message;
 use tonic::{Response, Status};
 
 use crate::gateway::backend::Backend;
 use crate::gateway::call::Call;
-use crate::gateway::heartbeats::old_locations;
+use crate::gateway::reports::heartbeats::old_locations;
 use crate::gateway::status::Failure;
 
 /// An answer that contains server addresses.

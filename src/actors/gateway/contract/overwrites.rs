@@ -7,8 +7,8 @@
 //! The check runs before the command is proposed, because applying a command must give the same result in all releases
 //! that share a format.
 
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
-use minfs_proto::refusals;
 use minfs_state::domain::access::rights::Demand;
 use minfs_state::domain::blocks::pieces::runs_of_file;
 use minfs_state::domain::blocks::replicas::replicas_of;

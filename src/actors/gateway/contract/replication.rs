@@ -18,9 +18,9 @@ use minfs_daemon::connections::Encoded;
 use minfs_proto::dfs::{
     BlockReplicationInfo, GetReplicationInfoRequest, GetReplicationInfoResponse, ReplicationStatus,
 };
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
 use minfs_proto::path::CleanPath;
-use minfs_proto::refusals;
 use minfs_state::domain::access::rights::Demand;
 use minfs_state::domain::blocks::pieces::runs_of;
 use minfs_state::domain::state::{Entry, Right};
@@ -33,8 +33,8 @@ use prost::Message;
 
 use super::old_clients::{self, old_port};
 use crate::gateway::backend::Backend;
+use crate::gateway::blocks::locator::{Locator, expect_blocks};
 use crate::gateway::call::Call;
-use crate::gateway::locator::{Locator, expect_blocks};
 use crate::gateway::scanner::{ScanError, entry_at};
 use crate::gateway::status::Failure;
 

@@ -6,8 +6,8 @@
 //! cluster existed then: either the age of this node's data directory, or a change in the state. Nodes may disagree
 //! about moments before the first change that they can find. Therefore only reads use this check, and commands do not.
 
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
-use minfs_proto::refusals;
 use minfs_state::domain::command::Refusal;
 use minfs_state::domain::history::past::children_at;
 use minfs_state::domain::state::Stamp;

@@ -11,13 +11,13 @@ use minfs_state::domain::tables::ReadTables;
 use minfs_state::encoding::{conflict_to_proto, digest_by, moment_to_proto, operation_from_proto};
 
 use super::restores;
-use crate::gateway::allocations::{check_size, locate_allocated};
 use crate::gateway::backend::Backend;
+use crate::gateway::blocks::allocations::{check_size, locate_allocated};
+use crate::gateway::blocks::locator::allocated_bytes;
+use crate::gateway::blocks::lowering;
 use crate::gateway::call::Call;
 use crate::gateway::files::reads::block;
 use crate::gateway::files::refused;
-use crate::gateway::locator::allocated_bytes;
-use crate::gateway::lowering;
 use crate::gateway::status::Failure;
 use crate::raft_node::messages::ProposeError;
 
@@ -33,7 +33,7 @@ pub(super) async fn change(
         return Err(Refusal::invalid_argument(why).into());
     }
     let mut operations = request.operations.iter_mut().flat_map(|it| &mut it.operation);
-    if !operations.all(minfs_proto::checksum::unprotect) {
+    if !operations.all(minfs_proto::data::checksum::unprotect) {
         return Err(Failure::NotReady(
             "the checksums in the request were damaged on their way",
         ));
@@ -305,7 +305,7 @@ async fn result_of(backend: &Backend, call: &Call, outcome: Outcome, size: Size)
             replaced: replaced.0,
         }),
         Outcome::Booked { quota, room } => P::Booked(minfs_state::encoding::booked_to_proto(quota, room)),
-        Outcome::Leased { .. } => P::Refusal(minfs_proto::refusals::leased()),
+        Outcome::Leased { .. } => P::Refusal(minfs_proto::errors::refusals::leased()),
         Outcome::LockConflict { session, lock } => P::LockConflict(conflict_to_proto(session, &lock)),
         Outcome::Allocated { inode, blocks } => {
             let located = locate_allocated(backend, call, blocks.clone(), size.bytes).await?;

@@ -7,8 +7,9 @@ use std::time::Instant;
 
 use minfs_daemon::connections::Encoded;
 use minfs_proto::blocks::PAGE_BLOCKS;
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::{BlockId, InodeId};
-use minfs_proto::{refusals, v1};
+use minfs_proto::v1;
 use minfs_state::domain::access::rights::Demand;
 use minfs_state::domain::blocks::pieces::runs_of;
 use minfs_state::domain::command::{Handle, Refusal, Target};
@@ -23,10 +24,10 @@ use minfs_state::storage::tables::StateView;
 use super::readable::{Abilities, Readable};
 use super::reads::{by_name_or_inode, node};
 use super::refused;
-use crate::gateway::about::path_of;
+use crate::gateway::audit::about::path_of;
 use crate::gateway::backend::Backend;
+use crate::gateway::blocks::locator::expect_blocks;
 use crate::gateway::call::Call;
-use crate::gateway::locator::expect_blocks;
 use crate::gateway::scanner::ScanError;
 use crate::gateway::status::Failure;
 

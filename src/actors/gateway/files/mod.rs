@@ -13,7 +13,7 @@
 
 use std::sync::Arc;
 
-use minfs_daemon::calls::Operation;
+use minfs_daemon::observability::calls::Operation;
 use minfs_proto::v1::file_system_server::FileSystem;
 use minfs_proto::v1::*;
 use minfs_state::domain::command;

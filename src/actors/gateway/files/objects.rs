@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use minfs_proto::ids::InodeId;
-use minfs_proto::object_keys::path_of;
+use minfs_proto::objects::object_keys::path_of;
 use minfs_proto::v1;
 use minfs_state::domain::command::Refusal;
 use minfs_state::domain::history::read_versions::{Version, View};

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use minfs_proto::blocks::MAX_INLINE_BYTES;
 use minfs_proto::ids::BlockId;
 use minfs_proto::v1;
-use minfs_security::tickets::{Operation, TicketOffice};
+use minfs_security::callers::tickets::{Operation, TicketOffice};
 use minfs_state::domain::blocks::extents::extents_of;
 use minfs_state::domain::command::Refusal;
 use minfs_state::domain::state::{Storage, UsedRun};
@@ -20,9 +20,9 @@ use prost::Message;
 
 use super::reads::block;
 use crate::gateway::backend::Backend;
+use crate::gateway::blocks::locator::{Locator, NO_DATA_SERVER, check_served};
 use crate::gateway::call::Call;
-use crate::gateway::copies::check_position;
-use crate::gateway::locator::{Locator, NO_DATA_SERVER, check_served};
+use crate::gateway::reports::copies::check_position;
 use crate::gateway::scanner::ScanError;
 use crate::gateway::status::Failure;
 

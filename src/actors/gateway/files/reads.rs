@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use minfs_proto::dfs::BlockLocations;
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
-use minfs_proto::refusals;
 use minfs_proto::v1;
 use minfs_state::domain::access::rights::{Demand, Visibility};
 use minfs_state::domain::command::{Handle, Refusal, Target};

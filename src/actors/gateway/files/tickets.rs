@@ -2,9 +2,9 @@
 
 use minfs_proto::dfs::BlockLocations;
 use minfs_proto::ids::{BlockId, InodeId};
-use minfs_proto::object_keys::VERSION_MOMENTS;
+use minfs_proto::objects::object_keys::VERSION_MOMENTS;
 use minfs_proto::v1;
-use minfs_security::tickets::{Operation, TicketOffice};
+use minfs_security::callers::tickets::{Operation, TicketOffice};
 use minfs_state::domain::blocks::extents::names_block;
 use minfs_state::domain::blocks::replicas::replicas_of;
 use minfs_state::domain::command::{Handle, Refusal, Target};
@@ -18,8 +18,8 @@ use minfs_state::storage::tables::StateView;
 
 use super::reads;
 use crate::gateway::backend::Backend;
+use crate::gateway::blocks::locator::{Locator, NO_DATA_SERVER};
 use crate::gateway::call::Call;
-use crate::gateway::locator::{Locator, NO_DATA_SERVER};
 use crate::gateway::rights::Reader;
 use crate::gateway::scanner::ScanError;
 use crate::gateway::status::Failure;

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
 use minfs_daemon::connections::{Share, Tenant};
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
-use minfs_proto::refusals;
 use minfs_proto::v1;
 use minfs_state::domain::command::Target;
 use minfs_state::domain::state::{Entry, Stamp};

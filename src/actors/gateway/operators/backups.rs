@@ -6,7 +6,7 @@ use minfs_proto::admin::{
 };
 use minfs_proto::ids::BlockId;
 use minfs_proto::v1::Block;
-use minfs_security::tickets::Operation;
+use minfs_security::callers::tickets::Operation;
 use minfs_state::background;
 use minfs_state::domain::command::Refusal;
 use minfs_state::domain::state::{Storage, WriteState};
@@ -15,8 +15,8 @@ use minfs_state::storage::tables::StateView;
 use tokio::time::timeout_at;
 
 use crate::gateway::backend::Backend;
+use crate::gateway::blocks::locator::Locator;
 use crate::gateway::call::Call;
-use crate::gateway::locator::Locator;
 use crate::gateway::scanner::ScanError;
 use crate::gateway::status::Failure;
 

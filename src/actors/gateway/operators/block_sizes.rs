@@ -13,7 +13,7 @@ use minfs_state::storage::tables::StateView;
 
 use crate::gateway::backend::Backend;
 use crate::gateway::call::Call;
-use crate::gateway::copies::check_position;
+use crate::gateway::reports::copies::check_position;
 use crate::gateway::status::Failure;
 
 /// How many blocks are looked up before the handler yields to the other tasks on its thread.

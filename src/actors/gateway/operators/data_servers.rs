@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 use minfs_proto::admin::change_data_server_request::Change;
 use minfs_proto::admin::{ChangeDataServerRequest, ChangeDataServerResponse};
+use minfs_proto::data::shards::CODED_BELOW;
 use minfs_proto::ids::BlockId;
-use minfs_proto::shards::CODED_BELOW;
 use minfs_state::domain::blocks::failure_domains::DISK_ZONE;
 use minfs_state::domain::command::Refusal;
 use minfs_state::domain::state::{Erasure, ServerMode, ServerStatus};

@@ -4,8 +4,8 @@ use minfs_proto::admin::{
     CodingProgress, GetErasureCodingRequest, GetErasureCodingResponse, Redundancy, SetErasureCodingRequest,
     SetErasureCodingResponse,
 };
+use minfs_proto::data::shards::{CODED_BELOW, Scheme};
 use minfs_proto::ids::{BlockId, ServerId};
-use minfs_proto::shards::{CODED_BELOW, Scheme};
 use minfs_state::domain::blocks::failure_domains::{DISK_ZONE, FailureDomains, bearable, counts_of};
 use minfs_state::domain::command::{Refusal, UpkeepOp};
 use minfs_state::domain::state::Erasure;

@@ -9,7 +9,7 @@ use minfs_proto::admin::read_state_response::Content;
 use minfs_proto::admin::{
     FollowStateRequest, ReadStateResponse, ReportFollowerRequest, ReportFollowerResponse, StateSummary,
 };
-use minfs_proto::state_hash::{StateHash, record_hash};
+use minfs_proto::cluster::state_hash::{StateHash, record_hash};
 use minfs_state::domain::access::rights::{ADMIN, is_follower};
 use minfs_state::domain::command::{ClientOp, Refusal, Subject};
 use minfs_state::domain::state::Stamp;

@@ -12,9 +12,9 @@ use std::ops::Range;
 use minfs_proto::admin::{
     MAX_LOCATED, MAX_PLACED, PlaceLostBlocksRequest, PlaceLostBlocksResponse, StoredBlocks,
 };
-use minfs_proto::cluster_id::without_epoch;
+use minfs_proto::cluster::cluster_id::without_epoch;
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::{BlockId, PATCHED_FROM, ServerId};
-use minfs_proto::refusals;
 use minfs_state::domain::blocks::placement::{Replicas, plan};
 use minfs_state::domain::command::{Refusal, UpkeepOp};
 use minfs_state::domain::state::{BlockRun, Storage, UsedRun};

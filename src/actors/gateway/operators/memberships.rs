@@ -15,7 +15,7 @@ use minfs_state::domain::tables::ReadTables;
 use minfs_state::storage::StorageError;
 use minfs_state::storage::tables::StateView;
 
-use crate::gateway::guard::owner_of;
+use crate::gateway::access::guard::owner_of;
 use crate::gateway::scanner::ScanError;
 
 /// Returns the newest membership of `user`.

@@ -16,8 +16,8 @@ use minfs_proto::admin::{
     ListUsersResponse, ReadStateRequest, ReadStateResponse, StateVerification, VerifyStateRequest,
     VerifyStateResponse,
 };
+use minfs_proto::cluster::state_hash::StateHash;
 use minfs_proto::ids::InodeId;
-use minfs_proto::state_hash::StateHash;
 use minfs_state::domain::command::Refusal;
 use minfs_state::domain::state::SessionId;
 use minfs_state::domain::tables::ReadTables;
@@ -77,7 +77,7 @@ impl AdminService for OperatorService {
         request: Request<admin::GetMetricsRequest>,
     ) -> Result<Response<admin::GetMetricsResponse>, Status> {
         let (call, _) = self.0.accept(request);
-        let text = minfs_daemon::metrics::text(&self.0.neighbours.monitor.metrics().await);
+        let text = minfs_daemon::observability::metrics::text(&self.0.neighbours.monitor.metrics().await);
         self.0.respond(&call, Ok(admin::GetMetricsResponse { text }))
     }
 

@@ -19,8 +19,8 @@ use minfs_state::domain::tree::walk::{LastLink, place_of};
 use minfs_state::storage::tables::StateView;
 
 use crate::gateway::backend::Backend;
+use crate::gateway::blocks::lowering;
 use crate::gateway::call::Call;
-use crate::gateway::lowering;
 use crate::gateway::rights::Reader;
 use crate::gateway::scanner::ScanError;
 use crate::gateway::status::Failure;

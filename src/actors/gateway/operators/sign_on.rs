@@ -22,9 +22,9 @@ use prost::Message;
 
 use super::memberships::{self, FormerSession};
 use super::users;
+use crate::gateway::access::guard::owner_of;
 use crate::gateway::backend::Backend;
 use crate::gateway::call::Call;
-use crate::gateway::guard::owner_of;
 use crate::gateway::status::Failure;
 
 const DAY: u64 = 24 * 3600;

@@ -6,7 +6,6 @@
 
 use std::time::{Duration, Instant};
 
-use minfs_proto::address::HostPort;
 use minfs_proto::admin::{
     AdmitDataServerResponse, AllowMassDeleteResponse, DataServerUpkeep, GetFaultToleranceResponse,
     GetUpkeepResponse,
@@ -15,6 +14,7 @@ use minfs_proto::admin::{
     DiscardReplicaRequest, DiscardReplicaResponse, SealBlockRequest, SealBlockResponse,
 };
 use minfs_proto::ids::BlockId;
+use minfs_proto::transport::address::HostPort;
 use minfs_state::domain::blocks::checksums::ChecksumReader;
 use minfs_state::domain::command::Refusal;
 use minfs_state::domain::state::{ServerMode, ServerStatus};

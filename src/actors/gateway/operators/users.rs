@@ -16,9 +16,9 @@ use minfs_state::encoding::user_op_from_proto;
 use minfs_state::storage::tables::StateView;
 
 use super::memberships;
+use crate::gateway::access::guard::owner_of;
 use crate::gateway::backend::Backend;
 use crate::gateway::call::Call;
-use crate::gateway::guard::owner_of;
 use crate::gateway::status::Failure;
 
 /// Adds, changes or deletes a user.

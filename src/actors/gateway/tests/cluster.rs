@@ -3,7 +3,7 @@
 use minfs_proto::admin::{self, GetNodeStatusRequest};
 use minfs_proto::dfs::command::Action;
 use minfs_proto::ids::BlockId;
-use minfs_security::old_clients::OldClients;
+use minfs_security::transport::old_clients::OldClients;
 use minfs_state::domain::command::Refusal;
 use tonic::Request;
 
@@ -412,7 +412,7 @@ async fn get_node_status_returns_the_state_of_raft_and_disk() {
 
 #[actix::test]
 async fn verify_state_returns_the_results_of_the_auditor() {
-    use minfs_proto::state_hash::StateHash;
+    use minfs_proto::cluster::state_hash::StateHash;
 
     use crate::auditor::messages::{HashComparison, Verification, VerifyStatus};
     let found = HashComparison {

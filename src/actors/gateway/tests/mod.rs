@@ -11,7 +11,8 @@ use minfs_proto::admin::admin_service_client::AdminServiceClient;
 use minfs_proto::dfs::meta_server_service_client::MetaServerServiceClient;
 use minfs_proto::dfs::*;
 use minfs_proto::ids::ServerId;
-use minfs_proto::{metadata, v1};
+use minfs_proto::transport::metadata;
+use minfs_proto::v1;
 use minfs_raft::types::Node;
 use minfs_state::domain::blocks::failure_domains::FailureDomains;
 use minfs_state::domain::blocks::placement::{self, Replicas};
@@ -514,7 +515,7 @@ fn settings(name: &str, addr: SocketAddr) -> GatewaySettings {
             ("meta-9".into(), "localhost:9099".into()),
         ],
         tls: minfs_security::Tls::off(),
-        tickets: minfs_security::tickets::TicketOffice::closed(),
+        tickets: minfs_security::callers::tickets::TicketOffice::closed(),
         request_timeout: Duration::from_secs(30),
         max_in_flight: 64,
         connections: Capacity {
@@ -547,8 +548,11 @@ impl minfs_daemon::monitoring::Monitored for NoMetrics {
 
     fn metrics(
         &self,
-    ) -> futures::future::BoxFuture<'_, minfs_daemon::metrics::prometheus_client::registry::Registry> {
-        Box::pin(async { minfs_daemon::metrics::registry() })
+    ) -> futures::future::BoxFuture<
+        '_,
+        minfs_daemon::observability::metrics::prometheus_client::registry::Registry,
+    > {
+        Box::pin(async { minfs_daemon::observability::metrics::registry() })
     }
 }
 

@@ -214,7 +214,7 @@ async fn a_repeated_allocation_gets_its_blocks_without_data_servers() {
     let first = client.get_block_locations(ask()).await.unwrap().into_inner();
     // The first answer was lost. By now there are too few DataServers for another allocation.
     rig.with(|neighbour, _| {
-        let refusal = Refusal::from(minfs_proto::refusals::too_few_healthy(3, 0));
+        let refusal = Refusal::from(minfs_proto::errors::refusals::too_few_healthy(3, 0));
         neighbour.on_propose = Script::Answer(Err(ProposeError::Refused(refusal)));
     })
     .await;

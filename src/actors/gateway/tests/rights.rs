@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use minfs_daemon::record::Recorder;
+use minfs_daemon::observability::record::Recorder;
 use minfs_proto::admin::user_change::Change;
 use minfs_proto::admin::{
     AddKeyRequest, AdmitDataServerRequest, AllowMassDeleteRequest, ChangeDataServerRequest,

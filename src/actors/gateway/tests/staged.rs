@@ -280,7 +280,7 @@ async fn a_repeated_staged_allocation_needs_no_data_servers() {
     let asked = || with_id(request("/f", 3), "req-7");
     let first = client.get_block_locations(asked()).await.unwrap().into_inner();
     rig.with(|neighbour, _| {
-        let refusal = Refusal::from(minfs_proto::refusals::too_few_healthy(3, 0));
+        let refusal = Refusal::from(minfs_proto::errors::refusals::too_few_healthy(3, 0));
         neighbour.on_propose = Script::Answer(Err(ProposeError::Refused(refusal)));
     })
     .await;

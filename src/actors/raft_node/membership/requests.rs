@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use minfs_proto::address::HostPort;
+use minfs_proto::transport::address::HostPort;
 use minfs_raft::identity::ClusterId;
 use minfs_raft::types::{Leaving, Node, NodeId, TypeConfig};
 use minfs_state::domain::command::Refusal;

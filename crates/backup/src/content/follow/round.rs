@@ -9,7 +9,7 @@ use futures::TryStreamExt;
 use minfs_client::StatePieces;
 use minfs_client::files::Files;
 use minfs_proto::admin::{FollowStateRequest, StateSummary};
-use minfs_proto::state_hash::StateHash;
+use minfs_proto::cluster::state_hash::StateHash;
 
 use super::{Following, damage_marker};
 use crate::content::bundle::is_bundle;

@@ -9,12 +9,12 @@ use minfs_client::keys::{TemporaryKey, is_of_sign_on};
 use minfs_client::proto::limits::{MAX_GROUPS, MAX_KEYS, check_key_id, check_secret, check_user_name};
 use minfs_client::proto::path::CleanPath;
 use minfs_client::{NewKey, Quota};
-use minfs_daemon::yaml::{self, Document, Secret, Untyped, or_empty};
+use minfs_daemon::settings::yaml::{self, Document, Secret, Untyped, or_empty};
 use minfs_s3::setup::{ActionList, Notification, Quirk, Wanted, truth};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::commands::usage::limit;
+use crate::commands::files::usage::limit;
 use crate::shared::frontend::{GatewayFiles, named};
 
 #[derive(Default, Deserialize)]

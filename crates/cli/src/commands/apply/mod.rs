@@ -23,9 +23,9 @@ use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
 pub(crate) use self::file::Setup;
+use crate::shared::arguments::paths::clean;
 use crate::shared::failure::{Exit, Failure};
-use crate::shared::output::{Output, parent_of, printable};
-use crate::shared::paths::clean;
+use crate::shared::terminal::output::{Output, parent_of, printable};
 
 /// The maximum number of times that a server tries to apply the setup file when it conflicts with other servers that
 /// apply the same file.

@@ -13,7 +13,7 @@ use minfs_s3::setup::Present;
 use super::file::{Directory, Setup};
 use super::{Action, ApplyPlan, ApplyStep, is_away, operations_of, users};
 use crate::shared::failure::Failure;
-use crate::shared::output::{human, name_of, parent_of};
+use crate::shared::terminal::output::{human, name_of, parent_of};
 
 impl Setup {
     /// Builds the error for an entry that cannot be applied. `field` is the entry's name in the file, which is used to

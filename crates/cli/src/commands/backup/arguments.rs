@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use minfs_backup::Keep;
-use minfs_daemon::values::any_duration;
+use minfs_daemon::settings::values::any_duration;
 
-use crate::shared::options::{Bandwidth, duration};
+use crate::shared::arguments::options::{Bandwidth, duration};
 
 /// Make, verify and prune backups, and get files back from them
 ///

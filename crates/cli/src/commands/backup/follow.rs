@@ -4,16 +4,16 @@ use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use minfs_backup::{FollowerStatus, Following, Job, LAG_HELP};
-use minfs_daemon::metrics::prometheus_client::metrics::gauge::ConstGauge;
-use minfs_daemon::metrics::prometheus_client::registry::{Registry, Unit};
 use minfs_daemon::monitoring::{self, Monitored};
+use minfs_daemon::observability::metrics::prometheus_client::metrics::gauge::ConstGauge;
+use minfs_daemon::observability::metrics::prometheus_client::registry::{Registry, Unit};
 use serde_json::json;
 use tokio::sync::watch;
 
 use super::arguments::Follow;
 use super::{Backups, JOBS, mount_record};
 use crate::shared::failure::{Exit, Failure};
-use crate::shared::output::{Output, printable};
+use crate::shared::terminal::output::{Output, printable};
 use crate::shared::{content, frontend};
 
 const MONITORING_PORT: u16 = 9190;
@@ -82,7 +82,7 @@ impl Monitored for Monitor {
     }
 
     fn metrics(&self) -> BoxFuture<'_, Registry> {
-        let mut registry = minfs_daemon::metrics::registry();
+        let mut registry = minfs_daemon::observability::metrics::registry();
         let lag = self.status.borrow().lag().unwrap_or(self.began.elapsed());
         registry.register_with_unit(
             "follower_lag",

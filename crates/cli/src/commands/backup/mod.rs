@@ -25,11 +25,11 @@ use serde_json::json;
 pub(crate) use self::arguments::Backup;
 use self::arguments::BackupCommand;
 use self::report::{description, outcome};
+use crate::shared::arguments::paths::cluster_path;
 use crate::shared::content;
 use crate::shared::failure::{Exit, Failure, local_failure};
-use crate::shared::output::{Output, amount, counted, printable};
-use crate::shared::paths::cluster_path;
-use crate::shared::progress::Progress;
+use crate::shared::terminal::output::{Output, amount, counted, printable};
+use crate::shared::terminal::progress::Progress;
 
 /// The first state format that has the writer's checksum of each block.
 const FORMAT_WITH_BLOCK_CHECKSUMS: u32 = 17;
@@ -375,9 +375,9 @@ fn mount_record(place: &BackupLocation) -> PathBuf {
     let path = std::fs::canonicalize(place.to_string()).unwrap_or_default();
     let name = format!(
         "backup-place-{}",
-        minfs_security::tickets::fingerprint(&path.to_string_lossy())
+        minfs_security::callers::tickets::fingerprint(&path.to_string_lossy())
     );
-    minfs_daemon::private::state_directories()
+    minfs_daemon::disk::private::state_directories()
         .next()
         .unwrap_or_else(std::env::temp_dir)
         .join(name)

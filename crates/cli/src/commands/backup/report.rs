@@ -4,7 +4,7 @@ use minfs_backup::{BackupLocation, Damage, Listed, Manifest, NO_CONTENT};
 use serde_json::{Value, json};
 
 use crate::shared::failure::{Exit, Failure};
-use crate::shared::output::{Output, amount, counted, human, printable};
+use crate::shared::terminal::output::{Output, amount, counted, human, printable};
 
 /// Converts a manifest to its `--json` form, which omits the sealed secret.
 fn document(manifest: &Manifest) -> Value {
@@ -126,7 +126,7 @@ pub(super) async fn list(out: &mut Output, place: &BackupLocation) -> Result<(),
             of_steps.push(format!(
                 "{name} has {} up to {}{}",
                 counted(steps.names.len(), "step", "steps"),
-                minfs_daemon::times::in_message(last),
+                minfs_daemon::settings::times::in_message(last),
                 files.unwrap_or_default()
             ));
             described["steps"] = json!(steps);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use minfs_client::view::{DataServer, DataServerState, encryption_in_words};
 use serde_json::{Value, json};
 
-use crate::shared::output::{Output, fields, human, printable};
+use crate::shared::terminal::output::{Output, fields, human, printable};
 
 /// Returns the short text for the STATE column.
 fn state(server: &DataServer) -> String {

@@ -13,9 +13,9 @@ use minfs_client::view::{self, Health, MetaServer};
 use minfs_client::{Client, host_port};
 use serde_json::json;
 
+use crate::shared::arguments::options::server_name;
 use crate::shared::failure::{Exit, Failure, exit_of};
-use crate::shared::options::server_name;
-use crate::shared::output::{Output, fields, printable, word};
+use crate::shared::terminal::output::{Output, fields, printable, word};
 
 pub(crate) async fn leader(client: &Client, out: &mut Output) -> Result<Exit, Failure> {
     let answer = client.leader().await?;

@@ -10,12 +10,12 @@ use futures::future::join_all;
 use minfs_client::Client;
 use minfs_client::view::{MetaServer, NODE_TIMEOUT, Statuses};
 use minfs_proto::admin::{StateVerification, VerifyStateResponse};
-use minfs_proto::state_hash::{Hashes, StateHash};
+use minfs_proto::cluster::state_hash::{Hashes, StateHash};
 use serde::Serialize;
 use serde_json::json;
 
 use crate::shared::failure::{Exit, Failure};
-use crate::shared::output::{Output, printable};
+use crate::shared::terminal::output::{Output, printable};
 
 /// The interval at which a running verification is polled.
 const POLL: Duration = Duration::from_millis(200);

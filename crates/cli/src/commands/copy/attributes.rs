@@ -13,9 +13,9 @@ use minfs_client::{AttributeChange, Error, Operation};
 use super::local_tree::{self, blocking};
 use super::location::TreePath;
 use super::{Copying, EntryInfo, Location, Report};
-use crate::shared::batch::MAX_CHANGES;
 use crate::shared::failure::Failure;
 use crate::shared::local::Kind;
+use crate::shared::remote::batch::MAX_CHANGES;
 
 /// An attribute change for a destination file whose content is already correct.
 pub(super) struct FileChange {

@@ -4,19 +4,20 @@ use std::collections::{HashMap, VecDeque};
 use std::ffi::OsString;
 
 use clap::Args;
-use minfs_client::proto::refusals;
+use minfs_client::proto::errors::refusals;
 use minfs_client::{Client, Error, Moment};
 
 use super::location::remote_path;
 use super::{AtOnce, Copying, DestinationState, Existing, Location, PathArgument, Patterns, Report, Task};
+use crate::shared::arguments::glob;
+use crate::shared::arguments::moment::At;
+use crate::shared::arguments::paths::REMOTE;
+use crate::shared::content;
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::local::Kind;
-use crate::shared::moment::At;
-use crate::shared::output::{Output, printable};
-use crate::shared::paths::REMOTE;
-use crate::shared::progress::Progress;
-use crate::shared::real_path::below;
-use crate::shared::{content, glob};
+use crate::shared::remote::real_path::below;
+use crate::shared::terminal::output::{Output, printable};
+use crate::shared::terminal::progress::Progress;
 
 /// Copy files and directories to, from and inside the cluster
 ///

@@ -10,12 +10,12 @@ use minfs_client::{Error, Kind as RemoteKind, Operation, Outcome};
 use super::local_tree::{self, blocking};
 use super::location::{TreePath, destination, kind_of, listed};
 use super::{Copying, DestinationState, Done, EntryInfo, Existing, Location, Task};
-use crate::shared::batch::replace_by_link;
+use crate::shared::arguments::paths::clean;
 use crate::shared::content::{download, open_stream};
 use crate::shared::failure::Failure;
 use crate::shared::local::Kind;
-use crate::shared::output::{name_of, printable};
-use crate::shared::paths::clean;
+use crate::shared::remote::batch::replace_by_link;
+use crate::shared::terminal::output::{name_of, printable};
 
 impl Copying<'_> {
     pub(super) async fn perform(&self, mut task: Task) -> (Task, Result<Done, Failure>) {

@@ -13,9 +13,9 @@ use minfs_client::names::escape_typed;
 use minfs_input::{home, text_file};
 use regex::Regex;
 
+use crate::shared::arguments::pattern::{WILDCARDS, translate, whole};
 use crate::shared::failure::{Failure, local_failure};
 use crate::shared::local::Kind;
-use crate::shared::pattern::{WILDCARDS, translate, whole};
 
 /// The name, the value placeholder and the help text of each filter option.
 const OPTIONS: [(&str, &str, &str); 4] = [
@@ -115,7 +115,7 @@ impl Patterns {
 fn read(file: &OsString) -> io::Result<String> {
     let mut bytes = Vec::new();
     if file == "-" {
-        drop(crate::shared::stdin::for_data()?.read_to_end(&mut bytes)?);
+        drop(crate::shared::terminal::stdin::for_data()?.read_to_end(&mut bytes)?);
     } else {
         bytes = std::fs::read(home::expand(file))?;
     }

@@ -5,7 +5,7 @@ use minfs_client::{AttributeChange, Node};
 
 use crate::shared::failure::Failure;
 use crate::shared::local::Kind;
-use crate::shared::output::hard_links;
+use crate::shared::terminal::output::hard_links;
 
 /// One entry of a directory listing: its name in the cluster's escaped form, and its attributes or the error from
 /// reading them.

@@ -5,10 +5,10 @@ use minfs_client::Error;
 use minfs_client::tree::{Action, Mode, Plan, Step, TreePath, is_folder};
 
 use super::{Copying, Done, EntryInfo};
+use crate::shared::arguments::paths::REMOTE;
 use crate::shared::failure::Failure;
-use crate::shared::held_moment::HeldMoment;
 use crate::shared::local::Kind;
-use crate::shared::paths::REMOTE;
+use crate::shared::remote::held_moment::HeldMoment;
 
 impl Copying<'_> {
     /// Copies a file, link or tree inside the cluster. The caller must have resolved the symbolic links in the parent

@@ -10,16 +10,16 @@ use std::io;
 
 use minfs_client::files::{Destination, LocalPath};
 use minfs_client::names::{escape, escape_typed, unescape};
-use minfs_client::proto::refusals;
+use minfs_client::proto::errors::refusals;
 pub(super) use minfs_client::tree::TreePath;
 use minfs_client::{self as client, Client, Error, Node};
 
 use super::found::{EntryInfo, Listed};
 use super::local_tree::{self, blocking};
+use crate::shared::arguments::paths::{REMOTE, clean, existing};
 use crate::shared::failure::{Failure, local_failure};
 use crate::shared::local::Kind;
-use crate::shared::output::name_of;
-use crate::shared::paths::{REMOTE, clean, existing};
+use crate::shared::terminal::output::name_of;
 
 /// A local path or a cluster path.
 #[derive(Debug, Clone)]

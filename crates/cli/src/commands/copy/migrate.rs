@@ -9,16 +9,16 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use clap::Args;
 use minfs_client::files::{self, Files, TransferOptions};
 use minfs_client::{Client, Error, Options, Source};
-use minfs_daemon::addresses::META_SERVER;
+use minfs_daemon::settings::addresses::META_SERVER;
 
 use super::{AtOnce, Copying, DestinationState, EntryInfo, Existing, Location, Report, Task};
+use crate::shared::arguments::options::Bandwidth;
+use crate::shared::arguments::paths::clean;
 use crate::shared::connection::servers;
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::local::Kind;
-use crate::shared::options::Bandwidth;
-use crate::shared::output::{Output, parent_of};
-use crate::shared::paths::clean;
-use crate::shared::progress::Progress;
+use crate::shared::terminal::output::{Output, parent_of};
+use crate::shared::terminal::progress::Progress;
 
 /// Copy a tree from a cluster of the older MinFS server, written in Go, to the same path in this cluster
 ///

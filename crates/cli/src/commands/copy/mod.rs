@@ -52,11 +52,11 @@ use self::location::{Location, PathArgument};
 pub(crate) use self::migrate::Migrate;
 use self::report::{Done, Report};
 pub(crate) use self::sync::Sync;
+use crate::shared::arguments::options::Bandwidth;
 use crate::shared::content;
 use crate::shared::local::Kind;
-use crate::shared::options::Bandwidth;
-use crate::shared::progress::Progress;
-use crate::shared::real_path::RealPaths;
+use crate::shared::remote::real_path::RealPaths;
+use crate::shared::terminal::progress::Progress;
 
 /// The options that limit the concurrency and the bandwidth of a copy.
 #[derive(Debug, Clone, Copy, Args)]

@@ -3,12 +3,12 @@
 use serde::Serialize;
 
 use super::{Location, Task};
-use crate::shared::batch::Problem;
 use crate::shared::content::{self, UNVERIFIED};
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::local::{Kind, Skipped};
-use crate::shared::output::{Output, counted, printable};
-use crate::shared::progress::Rate;
+use crate::shared::remote::batch::Problem;
+use crate::shared::terminal::output::{Output, counted, printable};
+use crate::shared::terminal::progress::Rate;
 
 /// The result for one file or directory, or for a tree that was copied as a whole.
 #[derive(Debug, Default)]

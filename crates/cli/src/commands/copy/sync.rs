@@ -44,13 +44,13 @@ use serde_json::json;
 use super::compare::{Comparison, Pair, SyncPlan};
 use super::local_tree::{self, blocking};
 use super::{AtOnce, Copying, DestinationState, Existing, Location, PathArgument, Patterns, Report, Task};
+use crate::shared::arguments::moment::At;
+use crate::shared::arguments::paths::REMOTE;
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::local::Kind;
-use crate::shared::moment::At;
-use crate::shared::output::{Output, counted, join, printable};
-use crate::shared::paths::REMOTE;
-use crate::shared::progress::Progress;
-use crate::shared::real_path::below;
+use crate::shared::remote::real_path::below;
+use crate::shared::terminal::output::{Output, counted, join, printable};
+use crate::shared::terminal::progress::Progress;
 
 /// Make a directory equal to another one, and copy only what differs
 ///

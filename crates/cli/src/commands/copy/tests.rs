@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::shared::content;
-use crate::shared::progress::tests::Terminal;
+use crate::shared::terminal::progress::tests::Terminal;
 
 #[tokio::test]
 async fn all_files_are_expected_while_the_first_one_is_copied() {

@@ -14,10 +14,10 @@ use minfs_s3::import::{self, Options};
 
 use self::tally::Tally;
 use self::users::UsersFile;
+use crate::shared::arguments::options::Bandwidth;
+use crate::shared::arguments::paths::clean;
 use crate::shared::failure::{Exit, Failure, local_failure};
-use crate::shared::options::Bandwidth;
-use crate::shared::output::Output;
-use crate::shared::paths::clean;
+use crate::shared::terminal::output::Output;
 
 /// Copy buckets from MinIO or any other S3 server, with their versions, times, locks and settings
 ///

@@ -6,8 +6,8 @@ use minfs_s3::import::Event;
 use serde::Serialize;
 
 use crate::shared::failure::Exit;
-use crate::shared::output::{Output, Raw, amount, counted, printable};
-use crate::shared::progress::Progress;
+use crate::shared::terminal::output::{Output, Raw, amount, counted, printable};
+use crate::shared::terminal::progress::Progress;
 
 #[derive(Serialize, PartialEq, Eq, PartialOrd, Ord)]
 struct Failed {

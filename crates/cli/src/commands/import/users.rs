@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use minfs_client::grants::word;
 use minfs_client::proto::admin::{self, Right};
 use minfs_client::proto::limits::check_user_name;
-use minfs_daemon::durable;
+use minfs_daemon::disk::durable;
 use minfs_s3::import::Options;
 use minfs_s3::import::users::{Export, User};
 use serde_json::json;
@@ -16,7 +16,7 @@ use serde_json::json;
 use super::tally::Tally;
 use crate::shared::failure::{Failure, local_failure};
 use crate::shared::frontend::ADMINISTRATOR;
-use crate::shared::output::{counted, name_of};
+use crate::shared::terminal::output::{counted, name_of};
 
 /// The most bytes that are unpacked from an export.
 const MAX_EXPORT: u64 = 64 << 20;

@@ -8,10 +8,10 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use minfs_client::Error;
-use minfs_daemon::addresses;
-use minfs_daemon::yaml::Document;
+use minfs_daemon::settings::addresses;
+use minfs_daemon::settings::yaml::Document;
+use minfs_proto::data::shards::Scheme;
 use minfs_proto::ids::BlockId;
-use minfs_proto::shards::Scheme;
 use minfs_s3::keys::{AccessKey, MINIO_VARIABLES, VARIABLES};
 use minfs_security::Role;
 use serde_json::{Map, Value};

@@ -9,7 +9,7 @@ use minfs_proto::admin::change_data_server_request::Change;
 use serde_json::json;
 
 use crate::shared::failure::{Exit, Failure};
-use crate::shared::output::{Output, printable};
+use crate::shared::terminal::output::{Output, printable};
 
 /// The interval at which the progress of a drain is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -14,15 +14,15 @@ use std::time::{Duration, Instant};
 use clap::Subcommand;
 use minfs_client::view::{self, MemberState, NODE_TIMEOUT, Statuses};
 use minfs_client::{Client, Error};
-use minfs_daemon::addresses::{META_SERVER, parse_server};
+use minfs_daemon::settings::addresses::{META_SERVER, parse_server};
 use minfs_proto::admin::{ChangeMembersRequest, GetNodeStatusResponse, Member};
 use serde_json::json;
 
 use self::drain::{Wait, report};
 use self::stop::Selection;
+use crate::shared::arguments::options::{duration, server_name};
 use crate::shared::failure::{Exit, Failure};
-use crate::shared::options::{duration, server_name};
-use crate::shared::output::{Output, fields, printable};
+use crate::shared::terminal::output::{Output, fields, printable};
 
 /// The interval at which the list of members is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);

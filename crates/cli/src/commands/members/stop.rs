@@ -8,9 +8,9 @@ use minfs_client::{Client, Error};
 use minfs_proto::admin::change_data_server_request::Change;
 use serde_json::json;
 
+use crate::shared::arguments::options::server_name;
 use crate::shared::failure::{Exit, Failure};
-use crate::shared::options::server_name;
-use crate::shared::output::{Output, printable};
+use crate::shared::terminal::output::{Output, printable};
 
 /// The arguments that select the servers to be stopped.
 #[derive(Debug, clap::Args)]

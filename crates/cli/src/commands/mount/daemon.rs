@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use super::{Mount, announce, local};
 use crate::shared::failure::{Exit, Failure};
-use crate::shared::output::{Output, Style, print_error, printable};
+use crate::shared::terminal::output::{Output, Style, print_error, printable};
 
 /// The environment variable that marks a process as the daemon. Its value is the path of the log file, or empty.
 const DETACHED: &str = "MINFS_MOUNT_DETACHED";

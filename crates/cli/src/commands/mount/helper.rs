@@ -9,8 +9,8 @@ use std::path::Path;
 use clap::{ArgAction, Parser};
 
 use super::privileges::as_written;
+use crate::shared::arguments::paths::REMOTE;
 use crate::shared::failure::Exit;
-use crate::shared::paths::REMOTE;
 
 const INCORRECT_INVOCATION: u8 = 1;
 pub(super) const MOUNT_FAILURE: u8 = 32;

@@ -16,24 +16,24 @@ use std::path::{Path, PathBuf};
 use minfs_client::files::{Files, TransferOptions};
 use minfs_client::names::escape_typed;
 use minfs_client::{Client, Error};
-use minfs_daemon::addresses::parse_listen;
 use minfs_daemon::connections::ConnectionMetrics;
-use minfs_daemon::listener::bind_named;
-use minfs_daemon::logging::{self, Logging, LoggingError};
+use minfs_daemon::host::listener::bind_named;
+use minfs_daemon::host::signals::StopSignals;
 use minfs_daemon::monitoring;
-use minfs_daemon::signals::StopSignals;
-use minfs_daemon::values::parse_bytes;
+use minfs_daemon::observability::logging::{self, Logging, LoggingError};
+use minfs_daemon::settings::addresses::parse_listen;
+use minfs_daemon::settings::values::parse_bytes;
 use minfs_mount::Mounted;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::signal::unix::SignalKind;
 
+use crate::shared::arguments::moment::At;
+use crate::shared::arguments::paths::{REMOTE, cluster_path};
 use crate::shared::connection::Connection;
 use crate::shared::environment::Environment;
 use crate::shared::failure::{Exit, Failure, print_failure};
-use crate::shared::moment::At;
-use crate::shared::output::{Output, printable};
-use crate::shared::paths::{REMOTE, cluster_path};
+use crate::shared::terminal::output::{Output, printable};
 
 /// Mount the cluster, or a directory of it, as a file system
 ///

@@ -1,12 +1,12 @@
 //! Parses the fstab-style options of `minfs mount -o`. For example, `cache_size=1G` means `--cache-size 1G`.
 
-use minfs_daemon::values::parse_bytes;
+use minfs_daemon::settings::values::parse_bytes;
 use minfs_input::home;
 
 use super::Mount;
+use crate::shared::arguments::options::duration;
 use crate::shared::connection::Connection;
 use crate::shared::failure::Failure;
-use crate::shared::options::duration;
 
 /// Options that are meant for mount(8) or systemd, but are passed to this program as well. They are ignored, like all
 /// options that begin with `x-`.

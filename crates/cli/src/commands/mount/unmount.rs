@@ -12,7 +12,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use super::helper::{MOUNT_FAILURE, usage};
 use super::local;
 use crate::shared::failure::Failure;
-use crate::shared::output::{print_error, printable};
+use crate::shared::terminal::output::{print_error, printable};
 
 /// Unmount a MinFS mount after its closed files have been stored on the servers. The command fails if writes were lost.
 #[derive(Debug, Parser)]

@@ -12,15 +12,16 @@ use clap::Args;
 use minfs_client::keys::is_person;
 use minfs_client::proto::admin::{Entrance, User};
 use minfs_client::{Client, Error, Token};
-use minfs_daemon::{durable, mounts};
+use minfs_daemon::disk::durable;
+use minfs_daemon::host::mounts;
 use minfs_security::Mode;
 use serde_json::json;
 
-use super::connect::{TOKEN, store};
+use super::profiles::connect::{TOKEN, store};
 use crate::shared::failure::{Exit, Failure, local_failure};
 use crate::shared::frontend::ADMINISTRATOR;
-use crate::shared::output::{Output, printable};
 use crate::shared::profiles::{Profile, secrets_of};
+use crate::shared::terminal::output::{Output, printable};
 
 const PROFILES: &str = "/etc/minfs-samba";
 const MOUNTS: &str = "/run/minfs-samba";

@@ -15,8 +15,8 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use minfs_proto::checksum::combined;
-use minfs_proto::shards::{Scheme, Trailer};
+use minfs_proto::data::checksum::combined;
+use minfs_proto::data::shards::{Scheme, Trailer};
 use rusty_erasure::{Coder, Matrix};
 
 use crate::files::hash::BlockData;

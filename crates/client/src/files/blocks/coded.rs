@@ -12,8 +12,8 @@ use futures::future::{BoxFuture, join_all};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use minfs_net::link::Movement;
+use minfs_proto::data::shards::{CODED_BELOW, MAX_CODED_BYTES, Scheme};
 use minfs_proto::ids::BlockId;
-use minfs_proto::shards::{CODED_BELOW, MAX_CODED_BYTES, Scheme};
 use minfs_proto::v1::Block;
 
 use super::codec;

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 
 use minfs_net::link::Movement;
+use minfs_proto::data::shards::MAX_CODED_BYTES;
 use minfs_proto::ids::BlockId;
-use minfs_proto::shards::MAX_CODED_BYTES;
 use minfs_proto::v1::Block;
 
 use super::{StoredRead, Stripe, Witnesses, codec};

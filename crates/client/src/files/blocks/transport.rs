@@ -15,7 +15,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use minfs_net::link::{Link, Movement};
 use minfs_proto::blocks::{CHUNK, MAX_BLOCK_BYTES};
-use minfs_proto::checksum::combined;
+use minfs_proto::data::checksum::combined;
 use minfs_proto::dfs::ReadBlockRequest;
 use minfs_proto::ids::BlockId;
 use minfs_proto::v1::Block;

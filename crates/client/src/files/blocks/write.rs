@@ -13,24 +13,24 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use futures::stream::{self, FuturesUnordered, StreamExt};
 use minfs_net::link::{Link, Movement, unless_silent};
-use minfs_proto::address::InvalidAddress;
 use minfs_proto::blocks::{CHUNK, MAX_BLOCK_BYTES, NewBlock, QUORUM};
-use minfs_proto::causes::FailureKind;
+use minfs_proto::data::shards::Scheme;
 use minfs_proto::dfs::write_block_request::Content;
 use minfs_proto::dfs::{WriteBlockMetadata, WriteBlockRequest, WriteBlockResponse};
-use minfs_proto::refusals;
-use minfs_proto::shards::Scheme;
+use minfs_proto::errors::causes::FailureKind;
+use minfs_proto::errors::refusals;
+use minfs_proto::transport::address::InvalidAddress;
 use minfs_proto::v1::Block;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::{Code, Response, Status};
 
 use crate::Error;
+use crate::data_servers::hangs::{HangDetector, INTERVAL};
 use crate::files::attempt::{time_limit, while_moving};
 use crate::files::data_servers::DataServers;
 use crate::files::{Files, TransferError};
-use crate::hangs::{HangDetector, INTERVAL};
-use crate::retry::describe;
+use crate::meta_servers::retry::describe;
 
 /// How many times a write goes through all DataServers of a block before it fails.
 const ROUNDS: u32 = 3;

@@ -13,10 +13,10 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use minfs_net::link::{Movement, unless_silent};
-use minfs_proto::causes::FailureKind;
+use minfs_proto::data::shards::Scheme;
 use minfs_proto::dfs::WriteBlockMetadata;
+use minfs_proto::errors::causes::FailureKind;
 use minfs_proto::ids::BlockId;
-use minfs_proto::shards::Scheme;
 use minfs_proto::v1::{Block, Shards};
 use tonic::{Code, Status};
 
@@ -24,7 +24,7 @@ use super::codec::{self, NewShard};
 use super::write::{NotStored, Payload};
 use crate::files::data_servers::DataServers;
 use crate::files::{Files, TransferError};
-use crate::retry::describe;
+use crate::meta_servers::retry::describe;
 
 /// How long to wait for silent DataServers once the first shard is flushed. If the write has already taken longer than
 /// this, it waits for that longer time. A hanging DataServer or disk therefore cannot block a write: the block is

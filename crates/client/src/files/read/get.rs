@@ -11,7 +11,7 @@ use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use minfs_proto::blocks::MAX_BLOCK_BYTES;
-use minfs_proto::refusals;
+use minfs_proto::errors::refusals;
 use minfs_proto::v1::{Kind, Node};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;

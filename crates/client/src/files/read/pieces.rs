@@ -36,7 +36,7 @@ use std::sync::Arc;
 use futures::future::{self, BoxFuture, FutureExt};
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use minfs_proto::blocks::MAX_BLOCK_BYTES;
-use minfs_proto::checksum::combined;
+use minfs_proto::data::checksum::combined;
 
 use super::located::{Located, Page, Placed};
 use crate::files::blocks::{BlockRead, Piece};

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use minfs_proto::admin::{DiscardReplicaRequest, SealBlockRequest};
+use minfs_proto::data::shards::Trailer;
 use minfs_proto::ids::BlockId;
-use minfs_proto::shards::Trailer;
 use minfs_proto::v1::{Block, Target};
 use tokio::time::{Instant, sleep};
 

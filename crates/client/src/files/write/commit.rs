@@ -20,9 +20,9 @@ use minfs_proto::v1::{AttributeChange, Compose, Condition, Finalize, Put};
 use super::destination::Destination;
 use super::upload::{Upload, Written};
 use super::{Result, Work};
-use crate::changes::{checked, finalization, finalized, putting};
 use crate::client::missing_content;
 use crate::files::{Content, Files, TransferError};
+use crate::namespace::changes::{checked, finalization, finalized, putting};
 use crate::{Error, Operation, Reason};
 
 /// The options of [`Files::create`] and [`Files::edit`].

@@ -14,7 +14,7 @@ use std::future::ready;
 use std::ops::Range;
 
 use bytes::Bytes;
-use minfs_proto::causes::FailureKind;
+use minfs_proto::errors::causes::FailureKind;
 use minfs_proto::limits::MAX_LAYERS;
 use minfs_proto::v1::{self, Block, ExpectedBlock, Extent, Wishes, Write};
 use tokio::time::sleep;

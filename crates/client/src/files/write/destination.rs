@@ -10,12 +10,12 @@
 //! | nothing | a delete of the name, which usually finds nothing, and then the write |
 //! | nothing, and an entry that appears must not be replaced | atomically: a create, which fails if any entry exists, and the write |
 
-use minfs_proto::refusals;
+use minfs_proto::errors::refusals;
 use minfs_proto::v1::{Condition, Create, Delete, Kind, Node, Target};
 
-use crate::changes::{checked, finalized};
 use crate::client::missing_content;
 use crate::files::Files;
+use crate::namespace::changes::{checked, finalized};
 use crate::{Error, Operation, Reason, Result};
 
 /// The maximum number of commit attempts while other clients keep replacing the file.

@@ -43,11 +43,11 @@ use tokio::time::sleep;
 
 use super::spans::{Span, allocations, bytes_of};
 use super::{Result, Work};
-use crate::changes::allocated;
 use crate::client::missing_content;
 use crate::files::Files;
 use crate::files::blocks::{NotStored, Payload};
 use crate::files::open_writes::OpenWrite;
+use crate::namespace::changes::allocated;
 use crate::{Operation, Outcome, Session};
 
 /// The maximum number of bytes that a patch sends inline through the Raft log instead of to DataServers.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{Stream, StreamExt};
-use minfs_proto::refusals;
+use minfs_proto::errors::refusals;
 use minfs_proto::v1::{AttributeChange, Condition};
 
 use super::commit::Commit;

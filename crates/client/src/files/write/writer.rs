@@ -21,9 +21,9 @@ use super::commit::{Commit, Committed, WriteOptions};
 use super::draft::Draft;
 use super::{Destination, Result, Work};
 use crate::Error;
-use crate::changes::checked;
 use crate::files::open_writes::settled;
 use crate::files::{Files, TransferError};
+use crate::namespace::changes::checked;
 
 /// The maximum number of bytes that one write step copies from the caller's buffer.
 const PIECE: usize = 1 << 20;

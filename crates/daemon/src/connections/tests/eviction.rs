@@ -20,7 +20,7 @@ impl TestServer {
 
     fn closed_for(&self, reason: &str) -> u64 {
         let mut text = String::new();
-        let mut registry = crate::metrics::registry();
+        let mut registry = crate::observability::metrics::registry();
         self.metrics.register(&mut registry);
         encode(&mut text, &registry).unwrap();
         let name = format!("minfs_connections_closed_total{{port=\"test\",reason=\"{reason}\"}} ");

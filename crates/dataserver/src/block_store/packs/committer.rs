@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use minfs_daemon::durable;
+use minfs_daemon::disk::durable;
 use minfs_proto::ids::BlockId;
 
 use super::super::copy;

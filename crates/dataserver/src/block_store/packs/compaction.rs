@@ -33,7 +33,7 @@
 use std::io;
 use std::sync::Arc;
 
-use minfs_daemon::durable;
+use minfs_daemon::disk::durable;
 use minfs_proto::ids::BlockId;
 
 use super::super::index::{Index, State};

@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use minfs_daemon::durable;
+use minfs_daemon::disk::durable;
 use minfs_proto::blocks::chunks_of;
 use minfs_proto::ids::BlockId;
 

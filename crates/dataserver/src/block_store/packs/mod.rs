@@ -181,7 +181,7 @@ impl Packs {
         let is_writable = disk.failure().is_none();
         if last > 0 && is_writable {
             // A killed process may have created or removed a pack without flushing the directory.
-            minfs_daemon::durable::sync_dir(&folder)?;
+            minfs_daemon::disk::durable::sync_dir(&folder)?;
         }
         for number in &numbers {
             let Some((pack, contents)) = read(&folder, *number)? else {
@@ -199,7 +199,7 @@ impl Packs {
                 // could still lose. Do it before writing the footer, because a flush that follows a failed one proves
                 // nothing.
                 let flushed = active.pack.file.sync_data();
-                flushed.map_err(|e| minfs_daemon::durable::with_path(&active.pack.path, &e))?;
+                flushed.map_err(|e| minfs_daemon::disk::durable::with_path(&active.pack.path, &e))?;
             }
             if let Err(e) = active.seal() {
                 log::warn!("a pack could not be completed after a crash: {e}");

@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use minfs_client::proto::object_keys::{MAX_KEY_BYTES, key_of};
+use minfs_client::proto::objects::object_keys::{MAX_KEY_BYTES, key_of};
 use minfs_client::{ChangedPath, Error, Kind, Node, Result, Version};
 
 use super::{AT_ONCE, Name, Sender};
 use crate::events::changes::{KeyChange, is_same_object};
 use crate::store::attributes::stored_at;
-use crate::store::delete::{ERASED, ERASED_ID, EVENTS};
+use crate::store::changes::delete::{ERASED, ERASED_ID, EVENTS};
 
 /// The effect of a changed path on the keys of its bucket.
 pub(super) enum PathMeaning {

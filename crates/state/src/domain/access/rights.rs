@@ -17,8 +17,8 @@
 use std::collections::BTreeMap;
 
 use minfs_proto::ids::InodeId;
-use minfs_proto::metadata::ANONYMOUS;
 use minfs_proto::path::CleanPath;
+use minfs_proto::transport::metadata::ANONYMOUS;
 
 use super::people;
 use crate::domain::command::{Credential, Limit, Refusal, Subject, Target};

@@ -3,9 +3,9 @@
 //! Invariant: at least one user may always administer the root. In a new cluster this is the user
 //! [`ADMIN`](super::rights::ADMIN).
 
+use minfs_proto::errors::refusals;
 use minfs_proto::limits::{MAX_GRANTS, MAX_GROUPS, MAX_KEYS, check_user_name, is_membership_key};
 use minfs_proto::path::CleanPath;
-use minfs_proto::refusals;
 use minfs_proto::sign_on::{is_lasting_origin, is_origin};
 
 use super::indexes::{holder_of, next_uid, replace_user, users_in};

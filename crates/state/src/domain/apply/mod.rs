@@ -22,8 +22,8 @@ pub mod work;
 
 use minfs_leases::Need;
 use minfs_leases::table;
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
-use minfs_proto::refusals;
 
 use self::dispatch::{perform_client_op, perform_upkeep_op};
 use self::lease_guard::guarded;

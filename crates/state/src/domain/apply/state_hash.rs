@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-pub use minfs_proto::state_hash::{Hashes, StateHash};
+pub use minfs_proto::cluster::state_hash::{Hashes, StateHash};
 
 /// A Raft node id.
 type NodeId = u64;

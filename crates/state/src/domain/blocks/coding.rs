@@ -5,8 +5,8 @@
 //! judge](crate::domain::upkeep::judge) has seen block reports that confirm the recorded form. So a command that
 //! arrives late cannot cause data loss.
 
+use minfs_proto::data::shards::{CODED_BELOW, Shard};
 use minfs_proto::ids::ServerId;
-use minfs_proto::shards::{CODED_BELOW, Shard};
 
 use super::pieces::split_before;
 use super::replicas::replicas_of;

@@ -8,9 +8,9 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use minfs_proto::address::HostPort;
+use minfs_proto::data::shards::Scheme;
 use minfs_proto::ids::ServerId;
-use minfs_proto::shards::Scheme;
+use minfs_proto::transport::address::HostPort;
 
 /// The name prefix of zones that represent one disk each. `minfs server` assigns such zones if some of its DataServers
 /// share a disk.

@@ -30,9 +30,9 @@
 //! The trade-off is that the rule cannot express exceptions. When a repair moves one replica, that block gets a *moved*
 //! record with its own list of servers, which overrides the rule (see `replicas::replicas_of`).
 
+use minfs_proto::data::shards::{MAX_CODED_BYTES, Scheme};
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::{BlockId, ServerId};
-use minfs_proto::refusals;
-use minfs_proto::shards::{MAX_CODED_BYTES, Scheme};
 
 use super::failure_domains::{FailureDomains, Spread, arrange, spreads_shards, take_spread};
 use crate::domain::command::{AllocationPlan, Refusal};

@@ -1,9 +1,9 @@
 //! The answers to commands.
 
 use minfs_leases::Need;
+use minfs_proto::errors::refusals::Code;
 use minfs_proto::ids::{InodeId, ServerId};
 use minfs_proto::path::InvalidPath;
-use minfs_proto::refusals::Code;
 use minfs_proto::v1;
 
 use crate::domain::state::{BlockRun, Lock, SessionId, Stamp};
@@ -156,7 +156,7 @@ impl From<InvalidPath> for Refusal {
 }
 
 impl From<v1::Refusal> for Refusal {
-    /// Converts a refusal from [`minfs_proto::refusals`]. Its machine-readable reason is not stored, because it can be
+    /// Converts a refusal from [`minfs_proto::errors::refusals`]. Its machine-readable reason is not stored, because it can be
     /// derived from the kind and the message.
     fn from(refusal: v1::Refusal) -> Self {
         let kind = match refusal.status_code() {
@@ -198,7 +198,7 @@ impl Refusal {
 
     /// Creates a refusal of kind [`RefusalKind::FailedPrecondition`] about servers or replicas. No program interprets
     /// it, so its machine-readable reason is `OTHER`. All other refusals of this kind need a specific reason, and come
-    /// from [`minfs_proto::refusals`].
+    /// from [`minfs_proto::errors::refusals`].
     pub fn about_servers(message: impl Into<String>) -> Self {
         Refusal {
             kind: RefusalKind::FailedPrecondition,

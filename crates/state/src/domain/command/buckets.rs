@@ -19,7 +19,7 @@ pub struct VersionChange {
     /// Allows the change to shorten a retention in governance mode, or to change its mode.
     pub bypass_governance: bool,
     /// The name and the new JSON value of a metadata field of a noncurrent version. The name must be one of
-    /// [`CHANGING_FIELDS`](minfs_proto::object_keys::CHANGING_FIELDS). An empty value removes the field.
+    /// [`CHANGING_FIELDS`](minfs_proto::objects::object_keys::CHANGING_FIELDS). An empty value removes the field.
     pub field: Option<(String, String)>,
 }
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
+use minfs_proto::data::shards::Scheme;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
-use minfs_proto::shards::Scheme;
 use minfs_proto::v1::BlockChecksums;
 use minfs_proto::v1::Wishes;
 
@@ -217,7 +217,7 @@ pub enum ClientOp {
         key: String,
         /// The precondition on the current version of the object.
         condition: Condition,
-        /// The [origin](minfs_proto::imported) of the delete marker, or nothing.
+        /// The [origin](minfs_proto::objects::imported) of the delete marker, or nothing.
         imported: Vec<u8>,
     },
     /// Deletes one version of an object, or a delete marker.

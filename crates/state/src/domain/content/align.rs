@@ -10,7 +10,7 @@
 //!
 //! Invariant: the file keeps its bytes, its attributes and its S3 version, as in a rewrite.
 
-use minfs_proto::refusals;
+use minfs_proto::errors::refusals;
 
 use super::allocations::place_to_write;
 use super::finalize::{Successor, put_version};

@@ -12,10 +12,10 @@
 //! Invariants: a block run is [`WriteState::Open`] from its allocation until it is finalized. An open run records the
 //! directory and name of its file, so an abandoned write can be cleaned up without searching the tree.
 
+use minfs_proto::data::shards::{CODED_BELOW, MAX_CODED_BYTES};
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::{BlockId, InodeId};
 use minfs_proto::limits::{MAX_ALLOCATED_BLOCKS, STREAM_PART, STREAM_START};
-use minfs_proto::refusals;
-use minfs_proto::shards::{CODED_BELOW, MAX_CODED_BYTES};
 use minfs_proto::v1::BlockChecksums;
 
 use crate::domain::blocks::checksums::seal_staged;

@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::BlockId;
 use minfs_proto::limits::MAX_PIECES;
-use minfs_proto::object_keys::VERSION_MOMENTS;
-use minfs_proto::refusals;
+use minfs_proto::objects::object_keys::VERSION_MOMENTS;
 use minfs_proto::v1::BlockChecksums;
 
 use super::allocations::{abandon_refused, place_to_write};

@@ -7,8 +7,8 @@
 //!
 //! Invariant: all block runs in the content of a file are [`WriteState::Written`].
 
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::{BlockId, InodeId};
-use minfs_proto::refusals;
 use minfs_proto::v1::BlockChecksums;
 
 use super::allocations::{abandon_refused, open_runs, requested_size};

@@ -10,8 +10,8 @@
 //!   reference.
 //! - Inline content is removed before that only if DataServers have stored the block.
 
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::BlockId;
-use minfs_proto::refusals;
 
 use super::allocations::place_to_write;
 use super::finalize::{Successor, check_condition, check_growth, next_version, put_version};

@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use minfs_proto::blocks::MAX_INLINE_BYTES;
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::BlockId;
 use minfs_proto::limits::{MAX_EXTENTS, MAX_LAYERS, MAX_PIECES, MAX_WIDE_EXTENTS};
-use minfs_proto::refusals;
 
 use super::fold::{Folding, is_one_new_run};
 use super::layout::{Layout, Span, SpanKind};

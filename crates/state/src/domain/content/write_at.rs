@@ -36,11 +36,11 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::BlockId;
 use minfs_proto::limits::MAX_ALLOCATED_BLOCKS;
 use minfs_proto::modes::without_setuid;
-use minfs_proto::object_keys::PART_SIZES;
-use minfs_proto::refusals;
+use minfs_proto::objects::object_keys::PART_SIZES;
 
 use super::allocations::{next_run, requested_size, take_numbers};
 use super::finalize::close_run;

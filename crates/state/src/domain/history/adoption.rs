@@ -7,7 +7,7 @@
 //! Invariant: nothing expires until the migration is complete.
 
 use minfs_proto::ids::InodeId;
-use minfs_proto::object_keys::MARKED;
+use minfs_proto::objects::object_keys::MARKED;
 
 use super::past::{file_past, retain};
 use crate::domain::state::{Adoption, Change, Counters, Entry, PastEntry, Role};

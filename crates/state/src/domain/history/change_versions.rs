@@ -8,8 +8,8 @@
 //! - While versioning is suspended, a new object or delete marker replaces the version `null`.
 
 use minfs_proto::ids::InodeId;
-use minfs_proto::imported::{IMPORTED, Imported};
-use minfs_proto::object_keys::{ATTRIBUTES, FOLDER, IMPLICIT, ITSELF, MARKED, NULL};
+use minfs_proto::objects::imported::{IMPORTED, Imported};
+use minfs_proto::objects::object_keys::{ATTRIBUTES, FOLDER, IMPLICIT, ITSELF, MARKED, NULL};
 
 use super::expiry::{expire_if_passed, strip};
 use super::imports::bind_version;

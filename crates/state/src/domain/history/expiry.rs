@@ -13,8 +13,8 @@
 //!
 //! [`Counters::horizon`]: crate::domain::state::Counters::horizon
 
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
-use minfs_proto::refusals;
 
 use super::adoption;
 use super::imports::record_of_marker;

@@ -4,8 +4,8 @@
 //! This permanently removes one version while the others stay, or undoes a deletion without leaving a gap in the
 //! history. An erased version disappears from snapshots, too.
 
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
-use minfs_proto::refusals;
 
 use super::inode_names::{forgotten, is_linked};
 use super::past::{ChangeContext, file_past, remove_past};

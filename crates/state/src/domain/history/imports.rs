@@ -1,9 +1,9 @@
-//! Binds the [record](minfs_proto::imported) of an imported version or delete marker to the change that stores it. The
+//! Binds the [record](minfs_proto::objects::imported) of an imported version or delete marker to the change that stores it. The
 //! importer cannot do that, because it does not know the stamp in advance.
 
 use minfs_proto::ids::InodeId;
-use minfs_proto::imported::{IMPORTED, IMPORTED_MARKER, Imported};
-use minfs_proto::object_keys::NULL;
+use minfs_proto::objects::imported::{IMPORTED, IMPORTED_MARKER, Imported};
+use minfs_proto::objects::object_keys::NULL;
 
 use super::past::ChangeContext;
 use crate::domain::command::AttributeChange;

@@ -8,7 +8,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use minfs_proto::ids::InodeId;
-use minfs_proto::object_keys::VERSION_MOMENTS;
+use minfs_proto::objects::object_keys::VERSION_MOMENTS;
 use minfs_proto::path::MAX_NAME_BYTES;
 
 use crate::domain::access::rights::real_path;

@@ -8,8 +8,10 @@
 //! Invariant: every version that is found lies at the path of its key, so the rights at that path apply.
 
 use minfs_proto::ids::InodeId;
-use minfs_proto::imported::{IMPORTED, IMPORTED_MARKER, Imported};
-use minfs_proto::object_keys::{FOLDER, ITSELF, NULL, VERSION_MOMENTS, names_of, stamp_of, version_id};
+use minfs_proto::objects::imported::{IMPORTED, IMPORTED_MARKER, Imported};
+use minfs_proto::objects::object_keys::{
+    FOLDER, ITSELF, NULL, VERSION_MOMENTS, names_of, stamp_of, version_id,
+};
 
 use super::past::check_readable;
 use crate::domain::access::rights::Demand;

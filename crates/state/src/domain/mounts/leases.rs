@@ -12,9 +12,9 @@ use std::collections::BTreeSet;
 
 use minfs_leases::table::{self, By, Revocation};
 use minfs_leases::{Manner, Mode, Need, RESERVED_INODES, turns};
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::{ID_LIMIT, InodeId};
 use minfs_proto::path::CleanPath;
-use minfs_proto::refusals;
 
 use super::claims::{Counted, Leases};
 use super::locks::session_of;

@@ -6,8 +6,8 @@
 //! - A lock stops blocking other sessions once its user has lost the right to take it, for whatever reason.
 //! - [`Session::holds`] equals the number of the session's pins plus the number of its locks.
 
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
-use minfs_proto::refusals;
 
 use crate::domain::access::rights::Access;
 use crate::domain::command::{Applied, Credential, Handle, LockAction, Outcome, Refusal, Subject};

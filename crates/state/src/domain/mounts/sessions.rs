@@ -9,8 +9,8 @@
 
 use minfs_leases::table::{self, By};
 use minfs_leases::turns;
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
-use minfs_proto::refusals;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::claims::Leases;

@@ -5,7 +5,7 @@
 
 use minfs_proto::ids::InodeId;
 use minfs_proto::modes::{CAPABILITY, without_setuid};
-use minfs_proto::object_keys::{
+use minfs_proto::objects::object_keys::{
     ATTRIBUTES, BUCKET_SETTINGS, BUCKET_TAGS, CORS, LIFECYCLE, NOTIFICATION, PART_SIZES, acl_place, key_of,
 };
 

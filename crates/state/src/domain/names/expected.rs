@@ -4,7 +4,7 @@
 //! A missing entry or a missing right is not reported here. The rule for the change itself refuses it, with a more
 //! specific message.
 
-use minfs_proto::refusals;
+use minfs_proto::errors::refusals;
 
 use super::inodes::resolve;
 use crate::domain::command::{ClientOp, Expected, MountOp, Refusal, Target};

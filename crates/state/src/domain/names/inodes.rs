@@ -7,8 +7,8 @@
 //! - An *amendment* replaces a version without creating a history entry; reads of that time then return the new
 //!   version. A version that was valid at a full minute, at a snapshot or at the expiry horizon is never amended.
 
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
-use minfs_proto::refusals;
 
 use crate::domain::access::rights::Demand;
 use crate::domain::blocks::pieces::{add_references, differing, move_references};

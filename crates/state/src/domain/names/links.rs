@@ -3,9 +3,9 @@
 
 use super::carry::{Operation, acl_applies_at, carry};
 use crate::domain::formats::WITH_RENAME_STAMPS;
+use minfs_proto::errors::refusals;
 use minfs_proto::limits::MAX_NAMES;
 use minfs_proto::modes::{CAPABILITY, without_setuid};
-use minfs_proto::refusals;
 
 use super::inodes::{ResolvedHandle, Revision, resolve, revise, spread};
 use super::namespace::{check_settings, create, set_attributes_of, unplaced_entry};

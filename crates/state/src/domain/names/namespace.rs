@@ -3,9 +3,9 @@
 //! No rule here rewrites the entries below a directory. A recursive delete only moves the directory's own entry to the
 //! history.
 
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
-use minfs_proto::object_keys::{IMPLICIT, UPLOADS, VERSIONING};
-use minfs_proto::refusals;
+use minfs_proto::objects::object_keys::{IMPLICIT, UPLOADS, VERSIONING};
 
 use super::carry::inherit_group;
 use super::inodes::{Revision, is_short_lived, spread};

@@ -2,9 +2,9 @@
 //!
 //! Entries are keyed by the inode of their directory, so renaming a directory rewrites nothing below it.
 
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
-use minfs_proto::object_keys::ATTRIBUTES;
-use minfs_proto::refusals;
+use minfs_proto::objects::object_keys::ATTRIBUTES;
 
 use super::carry::{Operation, carry};
 use super::carry::{acl_applies_at, drop_limited_acl};

@@ -34,9 +34,9 @@
 //! A restore is an ordinary change with a new stamp. A file that it replaces moves to the history, so the restore can
 //! be undone.
 
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
-use minfs_proto::object_keys::{IMPLICIT, LIFECYCLE, RESTORING, VERSION_MOMENTS, VERSIONING};
-use minfs_proto::refusals;
+use minfs_proto::objects::object_keys::{IMPLICIT, LIFECYCLE, RESTORING, VERSION_MOMENTS, VERSIONING};
 
 use super::carry::{Operation, carry};
 use crate::domain::access::rights::{Access, real_path};

@@ -3,9 +3,9 @@
 //! Invariant: an active retention is never shortened, unless it is in governance mode and the caller may administer the
 //! object's path.
 
+use minfs_proto::errors::refusals;
 use minfs_proto::limits::MAX_RETENTION_YEARS;
-use minfs_proto::object_keys::{ATTRIBUTES, MARKED};
-use minfs_proto::refusals;
+use minfs_proto::objects::object_keys::{ATTRIBUTES, MARKED};
 use serde_json::value::RawValue;
 
 use super::keys::Key;

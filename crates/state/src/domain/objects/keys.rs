@@ -3,9 +3,9 @@
 //!
 //! These commands follow no symbolic links within the bucket, because a link is not an object and has no versions.
 
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::{ID_LIMIT, InodeId};
-use minfs_proto::object_keys::{FOLDER, IMPLICIT, ITSELF};
-use minfs_proto::refusals;
+use minfs_proto::objects::object_keys::{FOLDER, IMPLICIT, ITSELF};
 
 use crate::domain::access::rights::Demand;
 use crate::domain::blocks::pieces::add_references;

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
+use minfs_proto::data::shards::Scheme;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
-use minfs_proto::shards::Scheme;
 
 use super::Reservation;
 

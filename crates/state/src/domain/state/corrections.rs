@@ -1,12 +1,12 @@
 //! Keeps stamps usable as times after a leader's clock was set too far ahead.
 //!
 //! Stamps never decrease, so they stay in the future when the clock is set right. A *correction* then maps a range of
-//! stamps to their real times. [`minfs_proto::clock`] explains this with an example.
+//! stamps to their real times. [`minfs_proto::cluster::clock`] explains this with an example.
 //!
 //! Invariant: a correction starts after all existing stamps, and its `last` covers every stamp that was assigned under
 //! it.
 
-use minfs_proto::clock::{CORRECTED_STAMPS_PER_MS, STAMPS_PER_MS, uncorrected_ms};
+use minfs_proto::cluster::clock::{CORRECTED_STAMPS_PER_MS, STAMPS_PER_MS, uncorrected_ms};
 use minfs_proto::v1::ClockCorrection;
 
 use super::{Counters, Stamp};
@@ -165,7 +165,7 @@ impl Counters {
 
 #[cfg(test)]
 mod tests {
-    use minfs_proto::clock::corrected_stamp;
+    use minfs_proto::cluster::clock::corrected_stamp;
 
     use super::*;
 

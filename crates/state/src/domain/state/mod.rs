@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use crate::domain::formats::{WITH_ALIGNMENT, WITH_UNREWRITTEN_SSE_C};
 use minfs_proto::ids::{BlockId, InodeId};
-use minfs_proto::object_keys;
+use minfs_proto::objects::object_keys;
 
 mod blocks;
 mod corrections;

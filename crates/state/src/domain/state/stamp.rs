@@ -17,7 +17,7 @@ impl Stamp {
     pub const PRESENT: Stamp = Stamp(u64::MAX);
 
     /// The number of stamps in one millisecond.
-    const PER_MS: u64 = minfs_proto::clock::STAMPS_PER_MS;
+    const PER_MS: u64 = minfs_proto::cluster::clock::STAMPS_PER_MS;
 
     /// Clock readings are capped at this value (the year 6429), so that later stamps always remain available.
     const MAX_MS: u64 = 1 << 47;

@@ -2,7 +2,7 @@
 //! [`WITH_VERSIONS`](crate::domain::formats::WITH_VERSIONS), these fields always have their default values.
 
 use minfs_proto::ids::InodeId;
-use minfs_proto::object_keys::MARKED;
+use minfs_proto::objects::object_keys::MARKED;
 
 use super::{Attributes, Change, Entry, EntryKind, ObjectLock, PastEntry, Stamp, Time, Writer};
 

@@ -5,7 +5,9 @@
 //! directory stays as a noncurrent version.
 
 use minfs_proto::ids::InodeId;
-use minfs_proto::object_keys::{ATTRIBUTES, IMPLICIT, LIFECYCLE, UPLOADS, VERSIONING, expires_versions};
+use minfs_proto::objects::object_keys::{
+    ATTRIBUTES, IMPLICIT, LIFECYCLE, UPLOADS, VERSIONING, expires_versions,
+};
 use serde::Deserialize;
 
 use crate::domain::formats::WITH_VERSIONS;

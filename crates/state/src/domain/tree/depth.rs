@@ -6,9 +6,9 @@
 //! Invariant: a directory's height is at least the depth of every descendant that was created or moved in the format
 //! [`WITH_LIMITS`] or later.
 
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
 use minfs_proto::limits::MAX_DEPTH;
-use minfs_proto::refusals;
 
 use super::walk::{continued, with_those_above};
 use crate::domain::command::{Refusal, Target};

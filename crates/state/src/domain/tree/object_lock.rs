@@ -14,9 +14,9 @@
 use std::collections::BTreeMap;
 
 use chrono::{DateTime, Months};
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
-use minfs_proto::object_keys::{ATTRIBUTES, CHANGING_FIELDS};
-use minfs_proto::refusals;
+use minfs_proto::objects::object_keys::{ATTRIBUTES, CHANGING_FIELDS};
 use serde_json::value::RawValue;
 
 use super::buckets::bucket_of;

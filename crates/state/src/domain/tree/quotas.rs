@@ -9,8 +9,8 @@
 //!   count gradually.
 
 use minfs_leases::Need;
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
-use minfs_proto::refusals;
 
 use super::totals::{Growth, add_totals};
 use super::walk::{allowed, path_of};

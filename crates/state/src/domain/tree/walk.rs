@@ -33,9 +33,9 @@
 
 use std::borrow::Cow;
 
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::{ID_LIMIT, InodeId};
 use minfs_proto::path::{CleanPath, MAX_NAME_BYTES};
-use minfs_proto::refusals;
 
 use crate::domain::access::rights::{Demand, real_path};
 use crate::domain::command::{Refusal, Target};

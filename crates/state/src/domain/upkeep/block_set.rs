@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range, RangeBounds, RangeInclusive};
 use std::sync::Arc;
 
+use minfs_proto::data::shards::CODED_BELOW;
 use minfs_proto::ids::{BlockId, ID_LIMIT};
-use minfs_proto::shards::CODED_BELOW;
 
 use super::regions::{REGION_BLOCKS, Region};
 

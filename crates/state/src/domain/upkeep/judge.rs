@@ -37,8 +37,8 @@
 
 use std::cmp::Reverse;
 
+use minfs_proto::data::shards::Scheme;
 use minfs_proto::ids::ServerId;
-use minfs_proto::shards::Scheme;
 
 use super::replica_map::{BlockView, Fragment, ReplicaMap, ReportedServer};
 use crate::domain::blocks::checksums::ChecksumReader;

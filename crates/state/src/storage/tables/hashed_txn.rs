@@ -37,7 +37,7 @@ use std::ops::{Bound, Deref};
 
 use heed::types::Bytes;
 use heed::{Database, Env, RoTxn, RwTxn, WithoutTls};
-use minfs_proto::state_hash::{StateHash, record_hash};
+use minfs_proto::cluster::state_hash::{StateHash, record_hash};
 
 use crate::storage::StorageError;
 use crate::storage::journal::Page;

@@ -8,9 +8,8 @@ use std::ops::Bound;
 
 use heed::types::Bytes;
 use heed::{Env, RoRange, RoTxn, WithoutTls};
+use minfs_proto::cluster::state_hash::{CONTENTS, REMOVED, Record, StateHash, record_hash};
 use minfs_proto::ids::{BlockId, ServerId};
-use minfs_proto::state_hash::Record;
-use minfs_proto::state_hash::{CONTENTS, REMOVED, StateHash, record_hash};
 
 use super::hashed_txn::{HashedTxn, Table};
 use super::{COUNTERS, Layout, StateView, decode_counters};

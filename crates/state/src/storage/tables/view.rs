@@ -5,9 +5,9 @@ use std::ops::Bound;
 
 use heed::types::Bytes;
 use heed::{Env, RoRange, RoTxn, WithoutTls};
+use minfs_proto::cluster::state_hash::record_hash;
 use minfs_proto::ids::{BlockId, InodeId};
 use minfs_proto::path::CleanPath;
-use minfs_proto::state_hash::record_hash;
 
 pub use super::codec::{FileSummary, Listed};
 use super::hashed_txn::HASHES_KEPT;

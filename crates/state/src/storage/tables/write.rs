@@ -7,7 +7,7 @@ use heed::{Env, RoTxn, WithoutTls};
 use minfs_leases::records::{Key, RECALL};
 use minfs_proto::admin::SignOnRules;
 use minfs_proto::ids::{BlockId, InodeId, ServerId};
-use minfs_proto::object_keys::ITSELF;
+use minfs_proto::objects::object_keys::ITSELF;
 use minfs_proto::raft as pb;
 
 use super::access::{index_key, person_key, rules_key, sign_in_key};

@@ -274,7 +274,7 @@ fn the_state_has_the_format_that_all_members_can_read() {
     assert_eq!(snapshot.meta.version, FORMAT);
     let mut restored = open(&target.path().join("restored"));
     let mut records = Vec::new();
-    let keep = |(table, key, value): minfs_proto::state_hash::Record<'_>| {
+    let keep = |(table, key, value): minfs_proto::cluster::state_hash::Record<'_>| {
         records.push((table, key.to_vec(), value.to_vec()));
         Ok(true)
     };

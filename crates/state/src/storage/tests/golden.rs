@@ -1,6 +1,6 @@
 //! The exact bytes of records, keys, `STATE` and `.meta` files. [`golden_commands`](super::golden_commands) has those
 //! of log entries and outcomes. Another build must read them or refuse their format. So a change that fails here
-//! needs a new [`FORMAT`] and new golden data (`tests/cluster/golden_data.rs`).
+//! needs a new [`FORMAT`] and new golden data (`tests/cluster/releases/golden_data.rs`).
 
 use std::fs;
 

@@ -1,8 +1,8 @@
 //! The limits of apply, at each limit and just past it: work, depth, sizes and shared totals. What an older format has stored
 //! beyond a limit stays readable, and can be deleted.
 
+use minfs_proto::errors::refusals;
 use minfs_proto::limits::{MAX_ALLOCATED_BLOCKS, MAX_DEPTH, MAX_PIECES};
-use minfs_proto::refusals;
 
 use super::*;
 use crate::domain::apply::requests::MAX_REQUESTS;

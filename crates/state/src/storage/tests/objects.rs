@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use minfs_proto::object_keys::{IMPLICIT, ITSELF, path_of};
+use minfs_proto::objects::object_keys::{IMPLICIT, ITSELF, path_of};
 use proptest::prelude::*;
 
 use super::*;

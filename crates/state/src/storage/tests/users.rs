@@ -1,6 +1,6 @@
 //! The rules of users and their rights by example: who may change whom, and tricks with paths.
 
-use minfs_proto::object_keys::{LIFECYCLE, VERSION_MOMENTS, VERSIONING};
+use minfs_proto::objects::object_keys::{LIFECYCLE, VERSION_MOMENTS, VERSIONING};
 
 use super::*;
 use crate::domain::access::rights::{ADMIN, Access};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use minfs_proto::object_keys::{
+use minfs_proto::objects::object_keys::{
     ATTRIBUTES, IMPLICIT, ITSELF, MARKED, NULL, VERSION_MOMENTS, VERSIONING, path_of, version_id,
 };
 

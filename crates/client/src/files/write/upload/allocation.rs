@@ -1,7 +1,7 @@
 //! Asks the MetaServers for the blocks of an upload, and gives up those that it will not use.
 
+use minfs_proto::errors::refusals;
 use minfs_proto::limits::MAX_ALLOCATED_BLOCKS;
-use minfs_proto::refusals;
 use minfs_proto::v1::Wishes;
 
 use super::{SMALL, Upload, room_of};

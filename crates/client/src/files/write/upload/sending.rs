@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use futures::future::OptionFuture;
-use minfs_proto::checksum::combined;
+use minfs_proto::data::checksum::combined;
 use minfs_proto::v1::Block;
 use tokio::sync::oneshot;
 

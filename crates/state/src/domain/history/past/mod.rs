@@ -37,8 +37,8 @@
 //! - The totals of directories include the past entries that are kept as S3 object versions. So every change to a past
 //!   entry goes through `file_past` or `remove_past`, which update the totals.
 
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
-use minfs_proto::refusals;
 
 use super::thinning::unseen_before;
 use crate::domain::access::rights::{Access, Demand};

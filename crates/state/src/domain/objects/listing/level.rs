@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
 use minfs_proto::ids::InodeId;
-use minfs_proto::object_keys::{ITSELF, Meaning, UPLOADS, is_reserved};
+use minfs_proto::objects::object_keys::{ITSELF, Meaning, UPLOADS, is_reserved};
 use minfs_proto::path::MAX_NAME_BYTES;
 
 use super::{Question, Version};

@@ -3,7 +3,7 @@
 //!
 //! That order differs from a depth-first walk. The key `a.txt` sorts before `a/b`, because `.` is less than `/`, but
 //! the directory `a` sorts before the file `a.txt`. So when the walk reads a directory's name, it sets the directory
-//! aside in `Level::waiting` until the position `a/` is reached. [`object_keys`](minfs_proto::object_keys) defines how
+//! aside in `Level::waiting` until the position `a/` is reached. [`object_keys`](minfs_proto::objects::object_keys) defines how
 //! keys map to paths.
 //!
 //! Invariants: the walk starts reading at the requested position, and stops when it has found enough keys or read
@@ -12,7 +12,7 @@
 use std::ops::ControlFlow;
 
 use minfs_proto::ids::InodeId;
-use minfs_proto::object_keys::{MAX_KEY_BYTES, names_of};
+use minfs_proto::objects::object_keys::{MAX_KEY_BYTES, names_of};
 
 use self::level::{DeferredItem, DirectorySpan, Level, Next, places_of, versions_of};
 use crate::domain::access::rights::Access;

@@ -12,8 +12,8 @@
 
 use std::collections::BTreeMap;
 
+use minfs_proto::data::shards::{CODED_BELOW, MAX_CODED_BYTES, Scheme};
 use minfs_proto::ids::{BlockId, ServerId};
-use minfs_proto::shards::{CODED_BELOW, MAX_CODED_BYTES, Scheme};
 
 use super::{Copy, FsckPlan, RunCheck, lowest};
 use crate::domain::blocks::placement::MIN_CODED_BYTES;

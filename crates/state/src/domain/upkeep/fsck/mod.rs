@@ -44,8 +44,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Instant;
 
+use minfs_proto::data::shards::Scheme;
 use minfs_proto::ids::{BlockId, ServerId};
-use minfs_proto::shards::Scheme;
 
 use super::balance::{Relocation, Relocations, ServerUse};
 use super::judge::{Health, Judgement, ReplicaState, judge};

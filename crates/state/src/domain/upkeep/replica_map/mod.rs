@@ -8,8 +8,8 @@
 
 use std::ops::Range;
 
+use minfs_proto::data::shards::Scheme;
 use minfs_proto::ids::{BlockId, ServerId};
-use minfs_proto::shards::Scheme;
 
 use super::block_set::BlockSet;
 use super::regions::Region;

@@ -3,8 +3,8 @@
 //! The choice depends only on the DataServers and on a block number that serves as the seed. So it need not be stored:
 //! every pass and every leader compute the same targets.
 
+use minfs_proto::data::shards::Scheme;
 use minfs_proto::ids::{BlockId, ServerId};
-use minfs_proto::shards::Scheme;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{ReplicaMap, ReportedServer};

@@ -12,8 +12,8 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use minfs_proto::data::shards::Scheme;
 use minfs_proto::ids::ServerId;
-use minfs_proto::shards::Scheme;
 
 use super::judge::{Health, Judgement};
 use super::replica_map::ReplicaMap;

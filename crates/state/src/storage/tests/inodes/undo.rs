@@ -1,6 +1,8 @@
 //! Restores that name their moment, what operations carry, and wrong clocks.
 
-use minfs_proto::object_keys::{ATTRIBUTES, LIFECYCLE, RESTORING, VERSION_MOMENTS, VERSIONING, version_id};
+use minfs_proto::objects::object_keys::{
+    ATTRIBUTES, LIFECYCLE, RESTORING, VERSION_MOMENTS, VERSIONING, version_id,
+};
 
 use super::*;
 use crate::domain::command::{Purpose, Source, VersionChange, Write, WriteRange};

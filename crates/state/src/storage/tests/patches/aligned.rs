@@ -1,6 +1,6 @@
 //! A multipart object is stored once, and is aligned without a copy.
 
-use minfs_proto::object_keys::ATTRIBUTES;
+use minfs_proto::objects::object_keys::ATTRIBUTES;
 
 use super::*;
 use crate::domain::formats::WITH_ALIGNMENT;

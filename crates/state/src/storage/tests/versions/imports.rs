@@ -1,6 +1,6 @@
 //! The records of imported versions.
 
-use minfs_proto::imported::{IMPORTED, Imported};
+use minfs_proto::objects::imported::{IMPORTED, Imported};
 
 use super::*;
 use crate::domain::formats::WITH_IMPORTS;

@@ -1,0 +1,4 @@
+//! The commands that show and restore the past.
+
+pub(crate) mod past;
+pub(crate) mod restore;
