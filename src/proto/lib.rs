@@ -9,15 +9,11 @@
 //! - [`blocks`]: the DataServers' service for several small blocks in one call
 //! - [`admin`]: the service for operators
 //! - [`raft`]: messages between MetaServers, and the entries of the Raft log
-//! - [`address`], [`channel`], [`metadata`]: addresses, connections and gRPC headers
-//! - [`reports`]: incremental block reports, which list only changed blocks
-//! - [`shards`]: the schemes of erasure coding
-//! - [`checksum`]: combines the CRC-32C values of the parts of a block
-//! - [`refusals`]: the reason and the message of each refused request
-//! - [`causes`]: the causes of failures that a client reacts to, such as a full disk
-//! - [`clock`]: converts the stamps of changes to real times after a server's clock ran ahead
-//! - [`old_servers`]: remembers which DataServers are the predecessor's
-//! - [`object_keys`]: maps S3 object keys to paths
+//! - [`transport`]: addresses, connections, the codec and gRPC headers
+//! - [`data`]: the content of blocks, its checksums and shards, and the DataServers' reports
+//! - [`errors`]: the reason and the message of each refusal, and the causes of other failures
+//! - [`cluster`]: a cluster's id, its clock and the hash of its state
+//! - [`objects`]: the keys of S3 objects, and the origin of imported versions
 //! - [`Rpc`]: lists every call on a MetaServer's client port
 
 pub mod cluster;

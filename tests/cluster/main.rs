@@ -1,7 +1,7 @@
 //! End-to-end tests that start clusters of real server processes. Each module covers one scenario or feature. All
 //! modules form one test program, because linking each program takes seconds.
 //!
-//! Begin with `leader_killed` for a typical test, and with `support::cluster` for how a cluster is started. A test that
+//! Begin with `consensus::leader_killed` for a typical test, and with `support::cluster` for how a cluster is started. A test that
 //! must run alone calls [`support::cluster::turn`].
 //!
 //! Many of these tests need root or other programs, so plain `cargo test` leaves them out. `scripts/test.sh --all` runs them.

@@ -168,7 +168,7 @@ fn perform(state: &mut State, op: &Op, told: Told<'_>) -> Result<bool, Refused> 
             if parent.contains_key(name) {
                 return Err(Refused::AlreadyExists);
             }
-            let node = if directory {
+            let node = if *directory {
                 Node::Directory(Tree::new())
             } else {
                 Node::File(File::default())

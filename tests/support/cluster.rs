@@ -276,7 +276,7 @@ impl Cluster {
             security,
             ..
         } = &self.setup;
-        let scheduler = if rebalances {
+        let scheduler = if *rebalances {
             (*scheduler).to_owned()
         } else {
             scheduler.replacen('{', "{ balance_rate: 0, ", 1)

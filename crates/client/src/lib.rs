@@ -73,33 +73,26 @@
 //! # Modules
 //!
 //! The `minfs` command, the S3 gateway, the mount and the console all reach the cluster through this crate. To read its
-//! source, begin with `client`, `retry` and `changes`.
+//! source, begin with `client`, `meta_servers::retry` and `namespace::changes`.
 //!
 //! - `client`: [`Client`], its options and connections
-//! - `namespace`, `pages`, `changes`: reading and changing files and directories
+//! - `namespace`: reading, changing and watching files and directories
+//! - [`files`]: reading and writing the content of files
 //! - [`tree`]: copying and restoring directory trees inside the cluster
 //! - `moment`, `stand_ins`: point-in-time reads, and the later versions that are shown in place of expired versions
 //! - `session`: exactly-once changes, locks and pins for mounts
-//! - `watch`: following the changes below a directory
 //! - [`names`]: encoding local file names that are not UTF-8
-//! - `cluster`: administration of the servers
-//! - `backups`: reading all metadata, and locating blocks by their ids
+//! - `admin`: administration of servers and users, and the calls of backups and of the migration
 //! - [`view`]: the servers, their health and the advice of `fsck`, as plain data
-//! - `users`: managing users, their rights and their access keys
 //! - [`grants`]: rights in the form in which a configuration file lists them
 //! - [`invitation`]: the text with which a person connects another machine to the cluster
 //! - [`keys`]: finding the user of an access key, for programs that act on behalf of users
-//! - [`files`]: reading and writing the content of files
-//! - `endpoints`: the addresses of the MetaServers, given by the caller or read from etcd
-//! - `servers`: one connection per MetaServer
-//! - `sockets`: the pool of connections to DataServers for transfers without gRPC
-//! - `retry`: which server is tried next, and when to give up
-//! - `gather`: batching concurrent requests into one call
-//! - `hangs`: distinguishing a hanging DataServer from a slow DataServer
-//! - `legacy_server`: reading from the earlier MinFS server, which was written in Go
+//! - `rpc`, `meta_servers`: the calls to the MetaServers, with their addresses, connections, batching and retries
+//! - `data_servers`: transfers without gRPC, and telling a hanging DataServer from a slow one
 
 mod admin;
 mod client;
+#[doc(hidden)]
 pub mod data_servers;
 mod error;
 pub mod files;

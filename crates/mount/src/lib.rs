@@ -4,7 +4,7 @@
 //! follow a system call through this crate, begin in `kernel/mod.rs`, which has one method for each FUSE request.
 //!
 //! ```text
-//! kernel → kernel, requests → names, metadata, listing, past, space → Client ┬→ MetaServers
+//! kernel → kernel, requests → names, attributes, space → Client ─────────────┬→ MetaServers
 //!                           → file (buffers, read-ahead, locks) → Session    ┘
 //!                                                               → Files → DataServers
 //! ```
@@ -24,19 +24,15 @@
 //! # Modules
 //!
 //! - `mount_point` attaches the file system to a directory.
-//! - `kernel` translates FUSE requests. `requests` and `processes` run and interrupt them, and `notices` sends
-//!   notifications. `probe` reads and lowers the kernel's cached size of a file.
-//! - `fs` holds the shared state, `inodes` tracks the inodes that the kernel knows, and `sessions` maintains the
-//!   session and its pins.
-//! - `names`, `metadata`, `listing` and `space` implement operations on names, attributes, listings and `statfs`.
-//! - `xattrs` and `acl` implement extended attributes and ACLs. `exports` resolves NFS file handles.
+//! - `kernel` translates FUSE requests. `requests` runs and interrupts them, and sends notices.
+//! - `fs` holds the shared state, and `inodes` tracks the inodes that the kernel knows.
+//! - `names` implements lookups, changes of names, listings, NFS file handles and the virtual directory `.past`.
+//! - `attributes` implements modes, times, owners, extended attributes and ACLs. `space` implements `statfs`.
+//! - `file` implements open files.
 //! - `leases` holds the metadata cache, and queues the changes that return to the program before they are committed.
-//! - `long_names` shortens names that exceed the cluster's limit once they are escaped. `spelling` decides whether
-//!   programs see the escaped names.
-//! - `past` serves the history through the virtual directory `.past`.
-//! - `file` implements open files. `losses` remembers lost writes until `fsync` reports them.
-//! - `attributes`, `owners` and `errno` convert the cluster's attributes and errors for the kernel.
-//! - `offline` keeps a personal mount from hanging while the servers cannot be reached.
+//! - `servers` maintains the session and its pins, keeps a personal mount from hanging in an outage, and remembers lost
+//!   writes until `fsync` reports them.
+//! - `errno` converts the cluster's errors for the kernel.
 //! - `metrics` and `error` define the metrics and the public error type.
 
 mod attributes;

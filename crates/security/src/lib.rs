@@ -7,7 +7,10 @@
 //! appear in the replicated state as plaintext.
 //!
 //! A standalone `minfs server` manages its own CA with [`OwnAuthority`], and other machines reach it through its
-//! [`relay`]. [`Https`] holds the certificates for S3 and the console.
+//! [`relay`](transport::relay). [`Https`] holds the certificates for S3 and the console.
+//!
+//! The folder `pki` has the certificates, [`transport`] has the connections, and [`callers`] has the other ways to
+//! recognize a caller.
 //!
 //! Operators should read `docs/guides/security.md`.
 

@@ -6,16 +6,15 @@
 //! Each module imports only from modules further down this list:
 //!
 //! 1. `server` lists the services, and limits the connections.
-//! 2. `admission` is the first layer in front of every service. It limits the number, size and duration of calls.
-//! 3. `guard` is the second layer. It identifies the caller, and checks in the table `rights` whether the caller may
-//!    use the RPC.
-//! 4. The gRPC services are `contract` for old clients, `files` for current clients, and `operators`. They pass each
+//! 2. `access` has the two layers in front of every service. `admission` limits the number, size and duration of calls.
+//!    `guard` identifies the caller, and checks in the table `rights` whether the caller may use the RPC.
+//! 3. The gRPC services are `contract` for old clients, `files` for current clients, and `operators`. They pass each
 //!    RPC to the module for its topic.
-//! 5. `allocations`, `leases`, `lowering`, `heartbeats`, `copies` and `offers` cover the topics that several services share.
-//! 6. `backend` bundles what all handlers need: `neighbours` (the other actors), `leadership` (finding the leader and
-//!    forwarding to it), `scanner` (reads of this node's state) and `locator` (addresses of replicas).
-//! 7. The basics are `call` (the context of a request), `slow` (what a slow request waits for), `status` (errors),
-//!    `record` and `about` (the audit log), and `settings`.
+//! 4. `blocks`, `leases` and `reports` cover the topics that several services share.
+//! 5. `backend` bundles what all handlers need: `neighbours` (the other actors), `routing` (finding the leader and
+//!    forwarding to it) and `scanner` (reads of this node's state).
+//! 6. The basics are `call` (the context of a request), `rights`, `slow` (what a slow request waits for), `status`
+//!    (errors), `audit` (the audit log) and `settings`.
 //!
 //! Invariant: the health status is SERVING exactly while a leader is known and the gateway is not stopping.
 

@@ -183,7 +183,7 @@ impl Queue {
                     skipped.push(caller);
                 }
             } else {
-                drop(self.waiting.remove(&caller));
+                self.waiting.remove(&caller);
             }
         }
         skipped

@@ -20,8 +20,10 @@ use crate::testing::{
 /// Three files with a replica on each DataServer. Only a snapshot has the third.
 fn stored() -> (TestState, DataServerReports) {
     let state = TestState::empty();
-    let mut reports = DataServerReports::default();
-    reports.complete = true;
+    let mut reports = DataServerReports {
+        complete: true,
+        ..DataServerReports::default()
+    };
     for server in 1..=3 {
         state.apply(register_data_server(server)).unwrap();
         reports.servers.push(DataServerReport {

@@ -217,7 +217,7 @@ async fn damaged_files_are_detected_and_never_used() {
     // The state is damaged: once on a killed node, once on a node that stopped cleanly.
     for clean in [false, true] {
         if clean {
-            drop(cluster.terminate(damaged).await);
+            cluster.terminate(damaged).await;
         } else {
             cluster.kill(damaged);
         }

@@ -1,7 +1,7 @@
 //! Code that several commands share: the connection, common options, path handling, output and errors.
 //!
 //! The modules in `commands` and `shell` call this code; nothing here depends on a particular command. Begin with
-//! `output` and `failure`, which every command uses.
+//! `terminal::output` and `failure`, which every command uses.
 
 pub(crate) mod accounts;
 pub(crate) mod arguments;

@@ -85,8 +85,10 @@ pub(crate) async fn file(visit: &Visit, asked: &PageLocation, pair: &Pair) -> Re
     let has_older = events.len() > VERSIONS;
     events.truncate(VERSIONS);
     // A read error does not fail the page, because the list of versions is needed most when the content is unreadable.
-    let problem = text.err();
-    let text = text.clone().ok().flatten();
+    let (text, problem) = match text {
+        Ok(text) => (text, None),
+        Err(problem) => (None, Some(problem)),
+    };
     let page = File {
         place,
         token: visit.token(),

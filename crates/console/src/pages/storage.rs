@@ -194,7 +194,7 @@ pub(crate) async fn change_snapshot(visit: &Visit) -> Result<Response> {
             "'{name}' is a time, and cannot be a name"
         )));
     } else {
-        drop(client.create_snapshot(name).await?);
+        client.create_snapshot(name).await?;
     }
     Ok(redirect("snapshots"))
 }

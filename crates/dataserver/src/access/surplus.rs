@@ -87,7 +87,7 @@ impl Surplus {
         if size.state() == State::Open || has_surplus && since.elapsed() < SLOWEST_DISK {
             again.push_back(block);
         } else {
-            drop(blocks.remove(&block));
+            blocks.remove(&block);
         }
         has_surplus.then_some(bytes)
     }

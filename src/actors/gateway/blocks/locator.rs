@@ -145,7 +145,7 @@ impl<'v, 'e> Locator<'v, 'e> {
 
     /// Calls `visit` for each block of a file in order, with the locations of its replicas. Returns the highest
     /// replication factor among the file's blocks.
-    pub(crate) fn each_block(
+    pub(in crate::gateway) fn each_block(
         &mut self,
         file: &Entry,
         answer: &mut Encoded,

@@ -115,7 +115,7 @@ impl Patterns {
 fn read(file: &OsString) -> io::Result<String> {
     let mut bytes = Vec::new();
     if file == "-" {
-        drop(crate::shared::terminal::stdin::for_data()?.read_to_end(&mut bytes)?);
+        crate::shared::terminal::stdin::for_data()?.read_to_end(&mut bytes)?;
     } else {
         bytes = std::fs::read(home::expand(file))?;
     }

@@ -89,10 +89,7 @@ impl Watch {
                     {
                         waiting.remove(&changed.path);
                         if changed.node.as_ref().is_some_and(may_be_partial) && waiting.len() < MAX_WAITING {
-                            drop(
-                                waiting
-                                    .insert(changed.path.clone(), (Instant::now(), Instant::now() + QUIET.0)),
-                            );
+                            waiting.insert(changed.path.clone(), (Instant::now(), Instant::now() + QUIET.0));
                         } else {
                             self.print(&changed.path, changed.node.as_ref(), watch.moment(), out);
                         }

@@ -86,7 +86,7 @@ impl Upload<'_> {
         if is_last && self.sending.is_empty() {
             self.settle(write.await).await?;
         } else {
-            drop(self.sending.spawn(write));
+            self.sending.spawn(write);
         }
         Ok(())
     }

@@ -315,7 +315,7 @@ impl Level {
             let is_unread = question.view.is_some() && versions.iter().any(|it| it.entry.is_file());
             let (objects, directories) = split(tables, question, versions)?;
             if is_unread {
-                drop(self.waiting.insert(format!("{name}/"), DeferredItem::Unread));
+                self.waiting.insert(format!("{name}/"), DeferredItem::Unread);
             } else {
                 self.put_aside(&name, directories);
             }

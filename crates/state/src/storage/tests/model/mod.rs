@@ -284,9 +284,9 @@ impl Model {
             let Some(folder) = node.folder() else { return };
             let keeps = above || folder.keeps_versions;
             if keeps {
-                drop(since.entry(node.inode).or_insert(stamp));
+                since.entry(node.inode).or_insert(stamp);
             } else {
-                drop(since.remove(&node.inode));
+                since.remove(&node.inode);
             }
             for child in folder.children.values() {
                 kept(child, keeps, stamp, since);
