@@ -117,7 +117,7 @@ pub fn parse(file: &[u8], content: PemKind) -> Result<Vec<Block>, String> {
         }
     }
     if blocks.is_empty() {
-        return Err(format!("has no {} in a complete PEM block", content.name()));
+        return Err(format!("has no {}, or its PEM block is cut off", content.name()));
     }
     if content == PemKind::Key && blocks.len() > 1 {
         return Err("has more than one private key".to_owned());

@@ -11,6 +11,7 @@ pub(crate) mod endpoint;
 pub(crate) mod environment;
 pub(crate) mod failure;
 pub(crate) mod frontend;
+pub(crate) mod listing;
 pub(crate) mod local;
 pub(crate) mod profiles;
 pub(crate) mod remote;

@@ -289,7 +289,7 @@ mod tests {
         assert_eq!(complete("rm -r a", "/docs"), (6, texts(&["a"])));
         assert_eq!(complete("cat 'dot", "/"), (4, texts(&["'dot file'"])));
         assert_eq!(complete("cat 'a b' \"dot f", "/"), (10, texts(&["'dot file'"])));
-        assert_eq!(complete("cat 'docs/'a", "/"), (4, texts(&["docs/a"])));
+        assert_eq!(complete("cat '/docs/'a", "/"), (4, texts(&["/docs/a"])));
         assert_eq!(complete(r"cat dot\ f", "/"), (4, texts(&["'dot file'"])));
     }
 

@@ -72,7 +72,7 @@ fn what_is_not_understood_is_refused() {
             (format!("{b}{}", lines[..3].concat()), "at its end"),
             (format!("#{a}{b}"), "first line is missing"),
             (format!("{}{b}", &a[1..]), "first line is missing"),
-            (lines[..3].concat(), "in a complete PEM block"),
+            (lines[..3].concat(), "is cut off"),
             (format!("{}{b}", a.replace("-----", "—")), "first line is missing"),
             (
                 format!("{}{b}", a.replace(label, "PKCS7")),

@@ -18,8 +18,8 @@ use crate::shared::arguments::moment::At;
 use crate::shared::arguments::options::Jobs;
 use crate::shared::arguments::pattern::{translate, whole};
 use crate::shared::failure::{Exit, Failure};
+use crate::shared::listing::{ListingRow, Printer};
 use crate::shared::local;
-use crate::shared::terminal::listing::{ListingRow, Printer};
 use crate::shared::terminal::output::{Output, Units, join, name_of};
 
 /// The options that may also be written with a single dash, as in GNU find.

@@ -12,7 +12,7 @@ use crate::shared::arguments::glob;
 use crate::shared::arguments::moment::At;
 use crate::shared::arguments::options::Jobs;
 use crate::shared::failure::{Exit, Failure, exit_of};
-use crate::shared::terminal::listing::{ListingRow, Printer};
+use crate::shared::listing::{ListingRow, Printer};
 use crate::shared::terminal::output::{Output, Units, printable};
 
 /// List directories, as they are now or were at an earlier time, or list their deleted entries

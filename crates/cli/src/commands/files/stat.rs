@@ -14,7 +14,7 @@ use crate::shared::accounts::Accounts;
 use crate::shared::arguments::moment::At;
 use crate::shared::arguments::paths::clean;
 use crate::shared::failure::{Exit, Failure};
-use crate::shared::terminal::listing::ListingRow;
+use crate::shared::listing::ListingRow;
 use crate::shared::terminal::output::{Output, kind_name, mode_text, printable, quota_document};
 
 /// Show all attributes of a path, including extended attributes and S3 metadata

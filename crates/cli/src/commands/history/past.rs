@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::shared::arguments::moment::At;
 use crate::shared::arguments::paths::clean;
 use crate::shared::failure::{Exit, Failure};
-use crate::shared::terminal::listing::ListingRow;
+use crate::shared::listing::ListingRow;
 use crate::shared::terminal::output::{Output, print_error, printable, time};
 
 /// Show the history of a path: when it changed, how, and who did it

@@ -4,7 +4,7 @@ use minfs_client::{Kind, Moment, Node};
 use rustix::fs::{major, minor};
 use serde::Serialize;
 
-use super::output::{
+use super::terminal::output::{
     Output, Style, Units, hard_links, join, kind_name, mode_text, name_of, printable, time, type_of,
 };
 use crate::shared::accounts::Accounts;
