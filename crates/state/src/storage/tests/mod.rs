@@ -39,37 +39,28 @@ use crate::domain::state::{
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::walk::{self as tree, LastLink};
 
-mod checksums;
+mod access;
 mod comparison;
+mod content;
 mod damage;
 mod directories;
 mod drafts;
-mod golden;
-mod golden_17;
-mod golden_commands;
+mod encodings;
 mod hashes;
 mod histories;
 mod inodes;
 mod limits;
 mod links;
-mod lost_blocks;
 mod model;
 mod objects;
 mod past;
-mod patches;
-mod pieces;
 mod quotas;
 mod rules;
 mod scans;
-mod sign_on;
-mod size;
 mod soundness;
 mod soundness_of_mounts;
-mod upkeep;
-mod users;
 mod versions;
 mod walk;
-mod writes;
 
 /// Every table's keys and values.
 type Dump = BTreeMap<&'static str, Vec<(Vec<u8>, Vec<u8>)>>;

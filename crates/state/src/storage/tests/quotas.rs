@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use minfs_proto::limits::{STREAM_PART, STREAM_START};
 
+use super::access::users::{assert_denied, by, subject, with_users};
 use super::limits::{raise, reclaim_all, write};
-use super::users::{assert_denied, by, subject, with_users};
 use super::*;
 use crate::domain::formats::WITH_LIMITS;
 use crate::domain::history::past_shares::{Share, Shares, Shortage, Sums};

@@ -7,7 +7,7 @@ use crate::domain::mounts::sessions::has_met_lock_of;
 use crate::domain::state::Hold;
 use crate::encoding::{decode_batch, encode_batch};
 use crate::storage::codec;
-use crate::storage::tests::golden::BUMP;
+use crate::storage::tests::encodings::golden::BUMP;
 
 fn raised() -> Rig {
     let mut rig = Rig::new();

@@ -4,7 +4,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
-use super::super::golden_commands::{joined, nested};
+use super::super::encodings::golden_commands::{joined, nested};
 use super::super::limits::raise;
 use super::*;
 use crate::domain::blocks::pieces::runs_of_file;

@@ -2,13 +2,13 @@
 
 use minfs_proto::v1::BlockChecksums;
 
-use super::golden::BUMP;
-use super::golden_commands::{joined, nested};
-use super::*;
 use crate::domain::blocks::checksums::ChecksumReader;
 use crate::domain::formats::WITH_BLOCK_CHECKSUMS;
 use crate::domain::state::ChecksumPage;
 use crate::domain::state::Seal::{Disputed, Sealed, Unsealed};
+use crate::storage::tests::encodings::golden::BUMP;
+use crate::storage::tests::encodings::golden_commands::{joined, nested};
+use crate::storage::tests::*;
 
 fn of_format(dir: &Path, format: u32) -> Storage {
     let mut storage = with_servers(dir);

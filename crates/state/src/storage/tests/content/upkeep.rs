@@ -3,9 +3,9 @@
 use RefusalKind::{FailedPrecondition, NotFound};
 use minfs_proto::ids::ID_LIMIT;
 
-use super::*;
 use crate::domain::command::{Orphan, RefusalKind};
 use crate::domain::state::{Entry, GarbageReason, WriteState};
+use crate::storage::tests::*;
 
 fn is_open(storage: &Storage, first: u64) -> bool {
     run_at(storage, first).is_some_and(|used| matches!(used.write, WriteState::Open(_)))

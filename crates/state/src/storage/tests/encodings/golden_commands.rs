@@ -1,11 +1,11 @@
 //! The exact bytes of commands in log entries, and of outcomes in the table of requests. See [`golden`](super::golden).
 
 use super::golden::BUMP;
-use super::*;
 use crate::domain::command::{Credential, Limit, Orphan, Part, Refusal, Subject, UserChange, UserOp};
 use crate::domain::state::{ALL_OWN, BlockRun, Erasure, Quota, Right, ServerMode, ServerStatus};
 use crate::domain::tables::RequestRecord;
 use crate::storage::codec;
+use crate::storage::tests::*;
 
 pub fn joined(parts: &[&[u8]]) -> Vec<u8> {
     parts.concat()

@@ -8,8 +8,8 @@ use prost::Message;
 
 use super::golden::BUMP;
 use super::golden_commands::{joined, nested};
-use super::*;
 use crate::domain::command::{UserChange, UserOp};
+use crate::storage::tests::*;
 
 const CLAIMS: &[u8] = b"\x0a\x0d\x0a\x01g\x12\x08\x0a\x01t\x12\x011\x18\x01";
 

@@ -3,11 +3,11 @@
 use RefusalKind::{FailedPrecondition, InvalidArgument, NotFound};
 use minfs_proto::limits::{MAX_EXTENTS, MAX_PIECES};
 
-use super::super::limits::reclaim_all;
-use super::super::users::{assert_denied, with_users};
 use super::*;
 use crate::domain::formats::{WITH_CREATION_TIMES, WITH_MOUNTS};
 use crate::domain::state::EntryKind;
+use crate::storage::tests::access::users::{assert_denied, with_users};
+use crate::storage::tests::limits::reclaim_all;
 
 #[test]
 fn a_hole_of_any_length_is_one_run() {

@@ -2,7 +2,7 @@
 
 use RefusalKind::{FailedPrecondition, NotFound};
 
-use super::*;
+use crate::storage::tests::*;
 
 /// A file `/f` of `size` bytes in one block.
 fn with_file(dir: &Path, size: u64) -> Storage {

@@ -1,10 +1,10 @@
 //! The exact bytes of the records and commands.
 
-use super::super::golden::BUMP;
-use super::super::golden_commands::{joined, nested};
 use super::*;
 use crate::domain::state::Extent;
 use crate::storage::codec;
+use crate::storage::tests::encodings::golden::BUMP;
+use crate::storage::tests::encodings::golden_commands::{joined, nested};
 
 #[test]
 fn the_records_of_patched_blocks_do_not_change() {

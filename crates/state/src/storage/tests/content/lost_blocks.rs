@@ -1,10 +1,10 @@
 //! Blocks that have lost their replicas get other DataServers.
 
-use super::golden::BUMP;
-use super::golden_commands::{joined, nested};
-use super::*;
 use crate::domain::blocks::replicas::replicas_of;
 use crate::domain::upkeep::replica_map::testing;
+use crate::storage::tests::encodings::golden::BUMP;
+use crate::storage::tests::encodings::golden_commands::{joined, nested};
+use crate::storage::tests::*;
 
 fn place(first: u64, count: u64, servers: &[u32]) -> Op {
     let run = testing::run(first, count, 2, servers);

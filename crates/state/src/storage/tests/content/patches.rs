@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use minfs_proto::ids::PATCHED_FROM;
 
-use super::limits::raise;
-use super::*;
 use crate::domain::blocks::extents::extents_of;
 use crate::domain::blocks::pieces::runs_of_file;
 use crate::domain::command::{Handle, MountOp, Refusal, SessionGroup, Source, Write, WriteRange};
 use crate::domain::formats::WITH_MOUNTS;
 use crate::domain::state::{SessionId, Time, WriteState};
+use crate::storage::tests::limits::raise;
+use crate::storage::tests::*;
 
 mod aging;
 mod aligned;

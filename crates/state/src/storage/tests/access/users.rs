@@ -2,12 +2,12 @@
 
 use minfs_proto::objects::object_keys::{LIFECYCLE, VERSION_MOMENTS, VERSIONING};
 
-use super::*;
 use crate::domain::access::rights::{ADMIN, Access};
 use crate::domain::command::{Caller, Credential, Subject, UserChange, UserOp};
 use crate::domain::objects::listing::{Question, list};
 use crate::domain::state::{Entry, Right};
 use crate::encoding::FORMAT;
+use crate::storage::tests::*;
 
 fn user(user: &str, change: UserChange) -> Op {
     let user = user.to_owned();

@@ -3,9 +3,9 @@
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::checksums::with_checksums;
-use super::*;
 use crate::domain::formats::{FORMAT, WITH_BLOCK_CHECKSUMS};
+use crate::storage::tests::content::checksums::with_checksums;
+use crate::storage::tests::*;
 
 fn in_order(n: u64) -> String {
     format!("/file-{n:07}")

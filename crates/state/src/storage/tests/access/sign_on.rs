@@ -10,13 +10,13 @@ use minfs_proto::sign_on::groups_of;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::*;
 use crate::domain::access::rights::Access;
 use crate::domain::access::{admission, indexes, sign_ins};
 use crate::domain::apply::apply as apply_command;
 use crate::domain::command::{Credential, Limit, Subject, UserChange, UserOp};
 use crate::domain::state::{Index, Right, RuleSet};
 use crate::encoding::{FORMAT, grant_to_proto};
+use crate::storage::tests::*;
 
 /// A rule: its groups, whether it needs a second factor, and its folder. The folder `/team` stands for the user `team`.
 type Rule = (Vec<&'static str>, bool, &'static str);

@@ -3,9 +3,9 @@
 use RefusalKind::{FailedPrecondition, InvalidArgument, NotFound};
 use minfs_proto::ids::ID_LIMIT;
 
-use super::*;
 use crate::domain::command::RefusalKind;
 use crate::domain::state::{Entry, EntryKind, GarbageReason, OpenWrite, Piece, WriteState};
+use crate::storage::tests::*;
 
 // --- Staged allocations ---
 

@@ -7,7 +7,6 @@ use std::fs;
 use prost::Message;
 
 use super::golden_commands::{joined, nested, run, run_bytes};
-use super::*;
 use crate::domain::command::Refusal;
 use crate::domain::state::{
     ALL_OWN, Adoption, Attributes, Change, Counters, DataServer, Directory, Entry, EntryKind, Garbage,
@@ -17,6 +16,7 @@ use crate::domain::state::{
 use crate::encoding::FORMAT;
 use crate::storage::codec;
 use crate::storage::state_dir::StateDir;
+use crate::storage::tests::*;
 
 pub const BUMP: &str = "the encoding changed: docs/formats.md says what to do";
 
