@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use super::encodings::golden_commands;
 use super::*;
 use crate::domain::state::{
     Attributes, Change, DataServer, Directory, EntryKind, PastEntry, Role, ServerStatus, Snapshot, WriteState,

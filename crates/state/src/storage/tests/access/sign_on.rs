@@ -10,6 +10,7 @@ use minfs_proto::sign_on::groups_of;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
+use super::users;
 use crate::domain::access::rights::Access;
 use crate::domain::access::{admission, indexes, sign_ins};
 use crate::domain::apply::apply as apply_command;
