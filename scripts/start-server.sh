@@ -3,6 +3,7 @@
 #
 #   scripts/start-server.sh --data ./data
 #
+# In a terminal, the server prints its key and a link that signs in to the console. A file or a pipe gets neither.
 # The options are those of `minfs server`. docs/reference/commands.md lists them.
 set -euo pipefail
 case "${1:-}" in

@@ -4,7 +4,7 @@
 //! The saved file has the format of an AWS credentials file, so AWS tools can read it through
 //! `AWS_SHARED_CREDENTIALS_FILE`.
 
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, IsTerminal};
 use std::path::{Path, PathBuf};
 
 use minfs_daemon::disk::durable;
@@ -97,8 +97,12 @@ impl Credentials {
         console: Option<&str>,
         network: Option<&Network>,
     ) -> String {
-        // Other accounts can read the systemd journal, so omit the secret and the sign-in link when printing to it.
-        let is_logged = prints_to_journal();
+        let is_logged = output_may_be_logged();
+        let omissions = if is_logged {
+            self.omissions(meta_server, console.is_some())
+        } else {
+            String::new()
+        };
         let console = console.map(|link| match link.split_once("login?") {
             Some((address, _)) if is_logged => format!("console  {address}\n"),
             _ => format!("console  {link}\n"),
@@ -171,15 +175,30 @@ Try it in another terminal{with_variables}:
   aws s3 mb s3://photos
   {without_bundle}rclone{rclone_ca} copy ~/Pictures \":s3,provider=Other,env_auth,endpoint='{endpoint}':photos\"
   minfs --server {meta_server} ls -l -R /
-{invite}"
+{invite}{omissions}"
         )
+    }
+
+    /// Returns the end of a welcome text without secrets, which says how to get in without them.
+    fn omissions(&self, meta_server: &str, has_console: bool) -> String {
+        let mut text = "\nThis output may be a log, so it has no secret.\n".to_owned();
+        if let Origin::File(file) = &self.origin {
+            text += &format!(
+                "Read the secret with `cat {}`, or create another key with `minfs --server {meta_server} user key admin`.\n",
+                quoted(file)
+            );
+        }
+        if has_console {
+            text += "Sign in to the console with the key. A server that starts in a terminal also prints a link that signs in.\n";
+        }
+        text
     }
 }
 
-/// Returns whether stdout is connected to the systemd journal, according to `JOURNAL_STREAM`.
-fn prints_to_journal() -> bool {
-    let output = rustix::fs::fstat(io::stdout()).map(|it| format!("{}:{}", it.st_dev, it.st_ino));
-    output.is_ok_and(|output| std::env::var("JOURNAL_STREAM") == Ok(output))
+/// Returns whether stdout may end up in a log, which other people read. Process 1 is the main process of a container,
+/// whose output the runtime logs even if it is a terminal.
+fn output_may_be_logged() -> bool {
+    !io::stdout().is_terminal() || std::process::id() == 1
 }
 
 /// Quotes a path for use in a shell command.

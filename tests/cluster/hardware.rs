@@ -27,6 +27,11 @@ fn bad_days() {
 }
 
 #[test]
+fn secrets_at_start() {
+    run("secrets_at_start", &[]);
+}
+
+#[test]
 fn an_office() {
     if modules().is_some() {
         run("office", &[]);

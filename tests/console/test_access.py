@@ -27,6 +27,8 @@ class Quiet(http.server.BaseHTTPRequestHandler):
 
 class SingleServer(Case):
     def test_the_printed_link_signs_in_once(self):
+        self.servers = servers.Standalone(on_terminal=True)
+        self.addCleanup(self.servers.process.kill)
         first, second = self.new_page(), self.new_page()
         first.goto(self.servers.said["console"])
         expect(first.locator("h1")).to_have_text("All files")
@@ -39,7 +41,7 @@ class SingleServer(Case):
         self.assertEqual(first.goto(f"{self.servers.url}files").status, 401)
 
     def test_two_consoles_on_one_host_keep_their_sign_ins(self):
-        other = servers.Standalone()
+        other = servers.Standalone(on_terminal=True)
         self.addCleanup(other.process.kill)
         self.page.goto(other.said["console"])
         self.press("Sign out")
@@ -108,7 +110,7 @@ class SingleServer(Case):
 
     def test_public_urls_have_the_endpoint_of_a_proxy(self):
         for options, url in [([], "https://a.example.com"), (["--endpoint", "http://B.example.com:81/"], "http://b.example.com:81")]:
-            self.servers = servers.Standalone(*options, "--bucket", "site", MINFS_ENDPOINT="https://a.example.com")
+            self.servers = servers.Standalone(*options, "--bucket", "site", on_terminal=True, MINFS_ENDPOINT="https://a.example.com")
             self.addCleanup(self.servers.process.kill)
             self.servers.minfs("public", "--on", "/site")
             self.page.goto(self.servers.said["console"])

@@ -7,6 +7,7 @@ import atexit
 import functools
 import json
 import os
+import pty
 import random
 import shutil
 import subprocess
@@ -32,10 +33,10 @@ def end_all():
     shutil.rmtree(WORK, ignore_errors=True)
 
 
-def start(program, *arguments, environment=None):
+def start(program, *arguments, environment=None, stdout=subprocess.PIPE):
     with open(WORK / "servers.log", "a") as log:
         command = [PROGRAMS / program, *map(str, arguments)]
-        process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log, text=True, env=ENVIRONMENT | (environment or {}))
+        process = subprocess.Popen(command, stdout=stdout, stderr=log, text=True, env=ENVIRONMENT | (environment or {}))
     processes.append(process)
     return process
 
@@ -112,10 +113,15 @@ class Servers:
 
 
 class Standalone(Servers, Program):
-    def __init__(self, *options, data=None, s3="127.0.0.1:0", **environment):
+    """Only a server `on_terminal` prints a link that signs in."""
+
+    def __init__(self, *options, data=None, s3="127.0.0.1:0", on_terminal=False, **environment):
         self.key = KEY
         key = {"MINFS_ACCESS_KEY": KEY[0], "MINFS_SECRET_KEY": KEY[1]}
-        self.process = start("minfs", "server", data or local_tree({}), "--s3", s3, *options, environment=key | environment)
+        reader, writer = pty.openpty() if on_terminal else os.pipe()
+        self.process = start("minfs", "server", data or local_tree({}), "--s3", s3, *options, environment=key | environment, stdout=writer)
+        os.close(writer)
+        self.process.stdout = open(reader)
         self.said = {}
         while not (line := self.process.stdout.readline()).startswith("Try it"):
             assert line, (WORK / "servers.log").read_text()
