@@ -58,7 +58,11 @@ fn colleagues_with_samba_and_a_browser() {
     {
         return skip("Samba or Chromium is missing: run `scripts/setup.sh samba browser`");
     }
-    run("colleagues", &["three_people_edit_undo_and_lose_a_laptop"]);
+    let tests = [
+        "three_people_edit_undo_and_lose_a_laptop",
+        "the_drive_is_safe_with_debians_settings",
+    ];
+    run("colleagues", &tests);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shutil
 import statistics
 import subprocess
 import time
@@ -66,7 +67,7 @@ def test_three_people_edit_undo_and_lose_a_laptop():
         anna(r"mkdir projects/old; cd projects/old; for name in a $(printf 'b\344') c; do echo anna >$name; done; ln -s b* d; sync .")
         Path("old").mkdir()
         smb("carl", "cd projects/old; lcd old; prompt; mget *")
-        assert {it.name: it.read_text() for it in Path("old").iterdir()} == dict.fromkeys(["a", "b\uefe4", "c", "d"], "anna\n")
+        assert {it.name: it.read_text() for it in Path("old").iterdir()} == dict.fromkeys(["a", "b\uefe4", "c"], "anna\n")
         anna("rm projects/old/b*")
         assert not smb_works("carl", "get projects/old/b\uefe4 gone")
         smb("carl", "deltree projects/old")
@@ -92,6 +93,36 @@ def test_three_people_edit_undo_and_lose_a_laptop():
             row.get_by_role("button", name="Delete the key").click()
             row.wait_for(state="detached")
         anna("cat projects/offers/offer.txt", 1)
+
+
+def test_the_drive_is_safe_with_debians_settings():
+    with office():
+        shutil.copy("/usr/share/samba/smb.conf", "/etc/samba/smb.conf")
+        add_user("carl")
+        set_up_samba()
+        for path in ("contracts/lease", "scratch/note", "scratch/._notes", "scratch/._note"):
+            run(f"minfs put -p - /projects/{path}", input=b"signed")
+
+        smb("carl", "ls")
+        assert "ACCESS_DENIED" in run([*smbclient("carl"), "--max-protocol=SMB2_10", "-c", "ls"], 1)
+
+        assert "carl" in run(f"rpcclient {NAS} -U carl%{PASSWORD} -c enumdomusers")
+        for stranger in ("%", "stranger%guess"):
+            for command in (f"rpcclient {NAS} -c enumdomusers", f"smbclient -L {NAS}"):
+                said = run(f"{command} -U {stranger}", None)
+                assert "NT_STATUS" in said and "carl" not in said and "MinFS" not in said, said
+
+        assert {"._notes", "._note"} <= set(smb("carl", "ls projects/scratch/*").split())
+        smb("carl", "cd projects/scratch; get note; get ._note; get ._notes; put note ._new; rm ._note")
+        assert Path("._notes").read_text() == Path("._note").read_text() == stored("/projects/scratch/._new") == "signed"
+
+        links = {"folder": "../contracts", "file": "../contracts/lease", "outside": "/etc/passwd", "dangling": "gone", "a:b": "note"}
+        for name, target in links.items():
+            run(f"minfs ln -s {target} /projects/scratch/{name}")
+        for command in ("rm folder/lease", "deltree folder", "rm file", "rename folder/lease moved"):
+            run([*smbclient("carl"), "-c", f"cd projects/scratch; {command}"], None)
+        smb("carl", "deltree projects/scratch")
+        assert run("minfs ls /projects").split() == ["contracts"] and stored("/projects/contracts/lease") == "signed"
 
 
 def test_every_file_is_hers_and_other_accounts_stay_out():

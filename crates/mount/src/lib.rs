@@ -105,7 +105,7 @@ pub struct Options {
     /// Mount flags, as for `mount -o`. Default: none, which implies `nodev` and `nosuid`.
     ///
     /// The standard flags are `dev`, `nodev`, `suid`, `nosuid`, `exec`, `noexec`, `sync`, `async`, `dirsync`,
-    /// `noatime`, `nodiratime` and `relatime`. MinFS adds these flags:
+    /// `noatime`, `nodiratime`, `relatime` and, for root, `nosymfollow`. MinFS adds these flags:
     ///
     /// - `personal` shows every file as owned by the mounting user, keeps other users out, and makes calls fail with
     ///   `EHOSTDOWN` while the servers cannot be reached. With `bg`, such a mount also starts without the servers.
@@ -207,6 +207,12 @@ pub fn mount(
         if let Err(error) = mounted.attach(config).await {
             mounted.drain().await?;
             return Err(error);
+        }
+        if options.has(mount_point::NO_SYMFOLLOW) {
+            let point = directory.clone();
+            let wanted = options.clone();
+            let remounted = spawn_blocking(move || Existing::at(&point)?.remount(wanted)).await;
+            remounted.map_err(|died| refused(&directory, died.into()))??;
         }
         mounted.upkeep.spawn(stay_connected(
             fs.clone(),

@@ -29,6 +29,9 @@ use crate::{Error, Options};
 /// The type of a MinFS mount in the kernel's mount table.
 const FS_TYPE: &str = "fuse.minfs";
 
+/// The mount flag with which the kernel follows no symbolic link. fuser cannot pass it, so a remount sets it.
+pub(crate) const NO_SYMFOLLOW: &str = "nosymfollow";
+
 const OPPOSITES: [(&str, &str); 4] = [
     ("dev", "nodev"),
     ("suid", "nosuid"),
@@ -60,6 +63,7 @@ pub(crate) fn config(options: &Options) -> Result<Config, Error> {
             | "default_permissions"
             | "nodiratime"
             | "relatime"
+            | NO_SYMFOLLOW
             | OWN_PAST
             | FOR_KUBELET
             | ID_MAPPING

@@ -20,7 +20,7 @@ use rustix::process::getuid;
 use rustix::thread::{set_thread_res_gid, set_thread_res_uid};
 
 use super::children::child;
-use super::{FS_TYPE, config, refused};
+use super::{FS_TYPE, NO_SYMFOLLOW, config, refused};
 use crate::attributes::xattrs::ALL_STORED;
 use crate::{Error, Options};
 
@@ -138,7 +138,7 @@ impl Existing {
         let kept = self
             .options
             .keys()
-            .filter(|it| ["nosuid", "nodev", "noexec"].contains(&it.as_str()));
+            .filter(|it| ["nosuid", "nodev", "noexec", NO_SYMFOLLOW].contains(&it.as_str()));
         // mount(8) passes all current options back in, including these two, which cannot be changed.
         let is_fixed = |it: &String| it.starts_with("user_id=") || it.starts_with("group_id=");
         let named = options.mount_options.iter().filter(|it| !is_fixed(it));
@@ -152,7 +152,8 @@ impl Existing {
             MountOption::NoAtime => MountFlags::NOATIME,
             _ => MountFlags::empty(),
         });
-        let flags = flags.collect();
+        let mut flags: MountFlags = flags.collect();
+        flags.set(MountFlags::NOSYMFOLLOW, options.has(NO_SYMFOLLOW));
         let began = Instant::now();
         let changed = loop {
             match mount_remount(&self.directory, flags, "") {
