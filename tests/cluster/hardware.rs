@@ -43,6 +43,7 @@ fn colleagues_on_laptops() {
     let tests = [
         "a_laptop_leaves_and_returns",
         "every_file_is_hers_and_other_accounts_stay_out",
+        "the_unit_of_a_mount_admits_only_root",
         "undo_brings_back_the_previous_content",
         "the_ca_bundle_outlasts_a_public_certificate",
     ];

@@ -9,8 +9,8 @@ import subprocess
 import time
 from pathlib import Path
 
-from hosts import KEYS, main, mount_loop, run, stop, tests_in, until, works
-from people import NAS, PASSWORD, Laptop, add_user, console, guide, office, open_in_word, serve, set_up_samba, smb, smb_works, smbclient
+from hosts import KEYS, main, mount_loop, run, start, stop, tests_in, until, works
+from people import GUIDES, NAS, PASSWORD, Laptop, add_user, console, guide, office, open_in_word, serve, set_up_samba, smb, smb_works, smbclient
 
 OFFER = "/projects/offers/offer.txt"
 
@@ -153,6 +153,17 @@ def test_every_file_is_hers_and_other_accounts_stay_out():
         run("minfs user delete bert")
         until("the deleted user is refused", lambda: not works(bert.words("ls projects/.past")))
         assert "Permission denied" not in bert("ls -l ~; df projects; fusermount3 -u projects")
+
+
+def test_the_unit_of_a_mount_admits_only_root():
+    with office():
+        run("minfs put - /projects/private", input=b"salaries")
+        unit = (GUIDES.parents[1] / "ops/minfs-mount@.service").read_text()
+        variables = " ".join(re.findall("^Environment=(.*)", unit, re.M))
+        command = re.search("^ExecStart=/usr/bin/(.*)", unit, re.M)[1].replace("%f", "/mnt")
+        start("mount", ["sh", "-c", f"export {variables} MINFS_SERVER=localhost:9090; exec {command}"])
+        until("root reads the file", lambda: works("grep salaries /mnt/projects/private"))
+        assert "Permission denied" in run("setpriv --reuid nobody --regid nogroup --clear-groups cat /mnt/projects/private", 1)
 
 
 def undo_works_after(anna, saves):
