@@ -110,6 +110,9 @@ def values(user):
     chart = (ROOT / CHART / "Chart.yaml").read_text()
     assert f'\nversion: {version}\nappVersion: "{version}"\n' in chart, f"Chart.yaml must have the version {version}"
     assert f'image: "minfs:{version}"' in user.shell(f"helm template minfs {CHART}")
+    for options, is_on in [("", False), ("--set console.enabled=true", True)]:
+        objects = user.shell(f"helm template minfs {CHART} {options}")
+        assert ("--console=off" not in objects) == ("13000" in objects) == is_on, objects
     others = (
         "image.pullSecrets={pull},storageClass=fast,nodeSelector.disk=ssd,tolerations[0].operator=Exists,s3.domains={s3.example},"
         "s3.serviceType=NodePort,spread.required=false,metaservers.replicas=5,dataservers.args={--scrub-rate=0},"

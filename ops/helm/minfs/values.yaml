@@ -40,7 +40,7 @@ webhooks: {}
 secrets: []
 
 console:
-  # Creates the Service RELEASE-console for the web console. In cluster mode, this also starts the console's pods.
+  # Runs the web console, and creates the Service RELEASE-console for it. In cluster mode, it has pods of its own.
   enabled: false
   replicas: 1
   serviceType: ClusterIP

@@ -3,6 +3,7 @@
 {{- range untilStep 2 (int (add1 (.Values.standalone.disks | default 1))) 1 }}
 {{- $volumes = append $volumes (print "data" .) }}
 {{- end }}
+{{- $hasConsole := dig "console" "enabled" false .Values.AsMap }}
 {{- $c := list . "server" -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -30,6 +31,9 @@ spec:
             - --data=/{{ . }}
             {{- end }}
             - --s3=:9000
+            {{- if not $hasConsole }}
+            - --console=off
+            {{- end }}
             {{- range .Values.standalone.network }}
             - {{ print "--network=" . | quote }}
             {{- end }}
@@ -45,7 +49,9 @@ spec:
             - { name: relay, containerPort: 9443 }
             {{- end }}
             - { name: monitoring, containerPort: 12000 }
+            {{- if $hasConsole }}
             - { name: console, containerPort: 13000 }
+            {{- end }}
           resources: {{ toJson .Values.standalone.resources }}
           volumeMounts:
             {{- range $volumes }}
