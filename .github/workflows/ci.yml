@@ -1,7 +1,11 @@
-# Runs .ci/run for each push and pull request.
+# Runs .ci/run for each push to a branch, for each pull request, and before a release.
 name: CI
 
-on: [push, pull_request]
+on:
+  push:
+    branches: ["**"]
+  pull_request:
+  workflow_call:
 
 permissions:
   contents: read
@@ -10,9 +14,10 @@ jobs:
   test:
     runs-on: ubuntu-24.04
     container:
-      # scripts/setup.sh installs Debian's packages. The Rust version is fixed, because a newer Clippy has more lints.
+      # scripts/setup.sh installs Debian's packages. The image brings Python, because actions/setup-python has no builds
+      # for Debian. Keep its version the same as in .python-version.
       # The tests compile C23, which the GCC of Debian 12 does not know.
-      image: rust:1.100-trixie
+      image: python:3.15-trixie
       # The tests need FUSE and network namespaces, and a first process that reaps the servers that they kill.
       options: --privileged --init
     env:
@@ -23,9 +28,6 @@ jobs:
           # Some tests read earlier commits.
           fetch-depth: 0
           persist-credentials: false
-      - uses: actions/setup-python@v6
-        with:
-          python-version-file: .python-version
       - uses: actions/setup-node@v6
         with:
           node-version-file: scripts/checks/package.json
@@ -35,5 +37,7 @@ jobs:
           key: ci-${{ hashFiles('Cargo.lock', '.cargo/config.toml', '.github/workflows/ci.yml') }}
       # The checkout belongs to the runner's account, and git refuses a repository of another account.
       - run: chown -R root:root .
-      - run: rustup component add clippy rustfmt
+      - run: apt-get update && apt-get install -y --no-install-recommends rustup
+      # The Rust version is fixed, because a newer Clippy has more lints.
+      - run: rustup toolchain install 1.100 --profile minimal --component clippy,rustfmt && rustup default 1.100
       - run: .ci/run
