@@ -89,13 +89,15 @@ impl Credentials {
         &self.key.id
     }
 
-    /// Returns the welcome text that the server prints when it is ready: its addresses, its key and example commands.
+    /// Returns the welcome text that the server prints when it is ready: its addresses, its key and, unless
+    /// `is_quiet`, example commands.
     pub(super) fn instructions(
         &self,
         endpoint: &str,
         meta_server: &str,
         console: Option<&str>,
         network: Option<&Network>,
+        is_quiet: bool,
     ) -> String {
         let is_logged = output_may_be_logged();
         let omissions = if is_logged {
@@ -161,14 +163,20 @@ To connect a person on another machine:
                 )
             })
             .unwrap_or_default();
-        format!(
+        let addresses = format!(
             "\
 MinFS is ready.
 
 S3       {endpoint}
 key      {key}
 minfs    --server {meta_server}
-{relay}{console}
+{relay}{console}"
+        );
+        if is_quiet {
+            return addresses;
+        }
+        format!(
+            "{addresses}
 Try it in another terminal{with_variables}:
 
   export AWS_ENDPOINT_URL={endpoint} {export}{aws_ca}

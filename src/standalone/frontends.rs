@@ -154,8 +154,13 @@ impl<'a> Frontends<'a> {
         };
         let (link, console) = console.map(start).unzip();
         let link = console_url.zip(link).map(|(url, link)| format!("{url}/{link}"));
-        let instructions =
-            credentials.instructions(&s3_url, backend.servers, link.as_deref(), network.as_ref());
+        let instructions = credentials.instructions(
+            &s3_url,
+            backend.servers,
+            link.as_deref(),
+            network.as_ref(),
+            arguments.is_quiet,
+        );
         // The relay task is not awaited. It ends on the stop signal, or when the process exits.
         if let Some(network) = network {
             tokio::spawn(network.serve(backend.targets, stopped.clone().boxed()));

@@ -95,9 +95,15 @@ pub fn main_beside(server: fn(ServerArguments) -> ExitCode, beside: Beside) -> E
     }
     match parse_words(&words, |words| Arguments::try_parse_from(words)) {
         Ok(Arguments {
-            command: Command::Server(arguments),
-            ..
-        }) => server(*arguments),
+            command: Command::Server(mut arguments),
+            connection,
+            style,
+        }) => {
+            if let Err(error) = arguments.take_global_options(&connection, style) {
+                return execute(Err(error), &words, Box::new(io::stdout()), beside).into();
+            }
+            server(*arguments)
+        }
         arguments => execute(arguments, &words, Box::new(io::stdout()), beside).into(),
     }
 }

@@ -1,10 +1,12 @@
 //! `minfs server`: all servers in one process.
 
+use std::io::{BufRead, BufReader, Read};
 use std::sync::{Mutex, PoisonError};
 
+use super::first_steps::refused;
 use crate::support::cluster::shared_turn;
-use crate::support::minfs::{done, got, minfs};
-use crate::support::process::{Signal, signal};
+use crate::support::minfs::{done, ended, got, minfs};
+use crate::support::process::{Running, Signal, signal};
 use crate::support::s3::modules;
 pub use crate::support::standalone::Standalone;
 
@@ -67,4 +69,47 @@ for domain in ['s3.test', 'other.test', 'localhost']:
         assert_eq!(photos, "localhost\nother.test\ns3.test\n");
         assert_eq!(done(&server.server, &["ls", "/logs"]), "");
     }
+}
+
+#[test]
+fn options_that_a_server_cannot_obey_are_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
+    let run = |option| ended(Standalone::command(&data).arg(option).spawn().unwrap(), option);
+    for option in [
+        "--server=localhost:9191",
+        "--etcd=localhost:2379",
+        "--profile=other",
+        "--timeout=5s",
+        "--security-dir=security",
+        "--tls=required",
+        "--verbose",
+    ] {
+        let name = option.split('=').next().unwrap();
+        refused(&run(option), 2, &format!("does not take {name}:"));
+    }
+    let output = run("--json");
+    let document: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(output.status.code(), Some(2));
+    assert!(
+        document["error"].to_string().contains("does not take --json"),
+        "{document}"
+    );
+    assert!(!data.exists());
+}
+
+#[test]
+fn a_quiet_server_prints_no_examples() {
+    let _turn = turn();
+    let dir = tempfile::tempdir().unwrap();
+    let mut server = Running(Standalone::command(dir.path()).arg("--quiet").spawn().unwrap());
+    let mut output = BufReader::new(server.stdout.take().unwrap());
+    let mut printed = String::new();
+    output.read_line(&mut printed).unwrap();
+    signal(&server, Signal::TERM);
+    output.read_to_string(&mut printed).unwrap();
+    assert!(
+        printed.contains("\nS3 ") && !printed.contains("Try it"),
+        "{printed}"
+    );
 }

@@ -10,15 +10,17 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::ArgPredicate;
+use clap::error::ErrorKind;
 use minfs_client::Error;
 use minfs_daemon::settings::addresses::{Typed, split_list};
 use serde_json::json;
 
 use crate::commands::services::startup::Startup;
+use crate::shared::connection::Connection;
 use crate::shared::endpoint::Endpoint;
 use crate::shared::failure::{Exit, Failure, local_failure};
 use crate::shared::frontend::{Buckets, GatewayFiles, Proxies, check_certificate};
-use crate::shared::terminal::output::{Output, printable};
+use crate::shared::terminal::output::{Output, Style, printable};
 
 /// The name of the marker file that `minfs replace-disk` creates. It tells `minfs server` that an empty directory is a
 /// new disk, and not a mount point whose disk is missing.
@@ -133,9 +135,56 @@ pub struct ServerArguments {
     /// How each DataServer uses its disk.
     #[command(flatten)]
     pub tuning: minfs_daemon::settings::tuning::Tuning,
+    /// Whether `--quiet` is given.
+    #[arg(skip)]
+    pub is_quiet: bool,
 }
 
 impl ServerArguments {
+    /// Takes `--quiet` from the options that all commands have, and refuses the others, which a server cannot obey.
+    pub(crate) fn take_global_options(
+        &mut self,
+        connection: &Connection,
+        style: Style,
+    ) -> Result<(), clap::Error> {
+        const FOR_CLIENTS: &str = "it connects to no other server, and --s3 sets where it listens";
+        const SECURITY: &str = "--network turns TLS on";
+        // As with this command's variables, an empty value counts as unset.
+        let names_server = connection.server.as_ref().is_some_and(|it| !it.is_empty());
+        let options = [
+            ("--server", names_server, FOR_CLIENTS),
+            ("--etcd", connection.etcd.is_some(), FOR_CLIENTS),
+            ("--profile", connection.profile.is_some(), FOR_CLIENTS),
+            (
+                "--timeout",
+                connection.timeout.is_some(),
+                "it runs until it is stopped",
+            ),
+            (
+                "--security-dir",
+                connection.security.security_dir.is_some(),
+                SECURITY,
+            ),
+            ("--tls", connection.security.tls.is_some(), SECURITY),
+            (
+                "--json",
+                style.json,
+                "it prints only text. Scripts can use `minfs ready --json`",
+            ),
+            (
+                "--verbose",
+                style.verbose,
+                "logging.level in its config.yaml sets what it logs",
+            ),
+        ];
+        if let Some((option, _, why)) = options.into_iter().find(|(_, is_given, _)| *is_given) {
+            let message = format!("minfs server does not take {option}: {why}\n");
+            return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message));
+        }
+        self.is_quiet = style.quiet;
+        Ok(())
+    }
+
     /// Returns the data directory of a server with a single disk.
     ///
     /// # Errors
