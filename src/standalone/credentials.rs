@@ -45,13 +45,21 @@ impl Credentials {
                 second: None,
             }))
         };
-        match of(VARIABLES)? {
-            None => Ok(of(MINIO_VARIABLES).unwrap_or_else(|why| {
+        let found = of(VARIABLES)?.or_else(|| {
+            of(MINIO_VARIABLES).unwrap_or_else(|why| {
                 super::say(&format!("warning: {why}"));
                 None
-            })),
-            own => Ok(own),
+            })
+        });
+        if let Some(Credentials {
+            key,
+            origin: Origin::Variables([id_in, _]),
+            ..
+        }) = &found
+        {
+            key.check_id(id_in)?;
         }
+        Ok(found)
     }
 
     /// Returns the key from the `environment` if there is one, and otherwise the key saved in `dir`. Generates and
@@ -219,7 +227,9 @@ fn read(path: &Path) -> io::Result<AccessKey> {
         Err(error) if error.kind() == ErrorKind::NotFound => create(path)?,
         text => text.map_err(|error| in_file(path, &error.to_string()))?,
     };
-    AccessKey::from_text(&text).map_err(|why| in_file(path, &why))
+    let key = AccessKey::from_text(&text).map_err(|why| in_file(path, &why))?;
+    key.check_id(ACCESS_KEY).map_err(|why| in_file(path, &why))?;
+    Ok(key)
 }
 
 /// Generates an S3 key, and saves it in a file that only its owner can read. Returns the text of that file.

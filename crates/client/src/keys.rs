@@ -120,6 +120,20 @@ impl AccessKey {
         }
     }
 
+    /// Checks that S3 clients can sign requests with this key. `source` names where the id comes from.
+    ///
+    /// # Errors
+    /// Fails if the id has a slash, which ends the id in a signature, or a character that no HTTP header can carry.
+    pub fn check_id(&self, source: &str) -> Result<(), String> {
+        let is_unusable = |c: &char| *c == '/' || !c.is_ascii() || c.is_ascii_control();
+        match self.id.chars().find(is_unusable) {
+            Some(c) => Err(format!(
+                "the id of the key contains {c:?}, with which no S3 request can be signed: choose another id ({source})"
+            )),
+            None => Ok(()),
+        }
+    }
+
     /// Parses the first key in an AWS credentials file, or a text that consists of only the id and the secret.
     ///
     /// # Errors

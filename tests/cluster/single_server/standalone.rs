@@ -3,6 +3,8 @@
 use std::io::{BufRead, BufReader, Read};
 use std::sync::{Mutex, PoisonError};
 
+use minfs_client::keys::{MINIO_VARIABLES, VARIABLES};
+
 use super::first_steps::refused;
 use crate::support::cluster::shared_turn;
 use crate::support::minfs::{done, ended, got, minfs};
@@ -111,5 +113,32 @@ fn a_quiet_server_prints_no_examples() {
     assert!(
         printed.contains("\nS3 ") && !printed.contains("Try it"),
         "{printed}"
+    );
+}
+
+#[test]
+fn a_key_that_cannot_sign_is_refused_at_the_start() {
+    let _turn = turn();
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
+    for [id_in, secret_in] in [VARIABLES, MINIO_VARIABLES] {
+        for id in ["ab/cd", "anna\n", "jörg"] {
+            let mut command = Standalone::command(&data);
+            command.env_remove(VARIABLES[0]).env_remove(VARIABLES[1]);
+            command.env(id_in, id).env(secret_in, "a-secret-of-anna");
+            refused(
+                &ended(command.spawn().unwrap(), id),
+                1,
+                &format!("choose another id ({id_in})"),
+            );
+        }
+    }
+    let server = Standalone::start(&data, &[]);
+    let mut gateway = minfs(&server.server, &["s3", "--listen", "127.0.0.1:0"]);
+    gateway.envs(VARIABLES.map(|name| (name, "ab/cd")));
+    refused(
+        &ended(gateway.spawn().unwrap(), "s3"),
+        2,
+        "choose another id (MINFS_ACCESS_KEY)",
     );
 }

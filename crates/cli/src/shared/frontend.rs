@@ -26,7 +26,13 @@ use super::terminal::output::Output;
 /// one is set. `frontend` is the server's name in error messages.
 pub(crate) fn keys(client: &Client, frontend: &str) -> Result<Arc<ClusterKeys>, Failure> {
     let security = client.options().tls.mode();
-    let of = |names| AccessKey::from_variables(names).map_err(Failure::Usage);
+    let of = |names: [&str; 2]| {
+        let key = AccessKey::from_variables(names).map_err(Failure::Usage)?;
+        if let Some(key) = &key {
+            key.check_id(names[0]).map_err(Failure::Usage)?;
+        }
+        Ok::<_, Failure>(key)
+    };
     let key = match (security, of(VARIABLES)) {
         (Mode::Off, Ok(None)) => of(MINIO_VARIABLES)?,
         (Mode::Off, key) => key?,
