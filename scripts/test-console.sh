@@ -20,7 +20,7 @@ export MINFS_BIN_DIR
 export PYTHONPATH="$root/tests/console:$root/tests/support:$HOME/.cache/minfs/playwright"
 case "${1:-}" in
 quick)
-    words=(wreck dropped odd_names printed_link another_origin metaservers_allow dead_dataserver made_public an_invitation)
+    words=(wreck dropped odd_names printed_link a_sign_out another_origin metaservers_allow dead_dataserver made_public an_invitation)
     sed -n 's/^ *def \(test_\w*\).*/\1\tleft to scripts\/test.sh --long console/p' "$root"/tests/console/*.py |
         grep --invert-match "${words[@]/#/-e}" >>"${MINFS_SKIPS:-/dev/stderr}"
     exec "$0" "${words[@]/#/-k}"

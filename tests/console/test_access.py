@@ -25,7 +25,47 @@ class Quiet(http.server.BaseHTTPRequestHandler):
         pass
 
 
+def sign_out(case, page):
+    """Returns a function that tells the status of a console's page for a copy of the session's cookie."""
+    [cookie] = page.context.cookies()
+
+    def status(url, view="keys"):
+        name = f"minfs_session_{urlsplit(url).port}"
+        return case.new_page().request.get(url + view, headers={"Cookie": f"{name}={cookie['value']}"}).status
+
+    case.assertEqual(status(case.servers.url), 200)
+    page.get_by_role("button", name="Sign out").click()
+    return status
+
+
 class SingleServer(Case):
+    def test_a_sign_out_ends_that_session_for_good(self):
+        data = servers.local_tree({})
+        self.servers = servers.Standalone(data=data)
+        self.addCleanup(self.servers.process.kill)
+        self.servers.fill("/.minfs-sign-outs", {"1000.expired": ""})
+        leaving, staying = self.sign_in(self.servers.key), self.sign_in(self.servers.key)
+        status = sign_out(self, leaving)
+        expect(leaving.locator("h1")).to_have_text("Sign in")
+        self.assertEqual([status(self.servers.url, view) for view in ["keys", "cluster"]], [401, 401])
+        self.assertEqual(staying.reload().status, 200)
+        [stored] = self.servers.tree("/.minfs-sign-outs")
+        self.assertNotEqual(stored, "1000.expired")
+        self.servers.stop()
+        self.servers = servers.Standalone(data=data)
+        self.addCleanup(self.servers.process.kill)
+        self.assertEqual(status(self.servers.url), 401)
+
+    def test_a_sign_out_that_cannot_be_stored_says_so(self):
+        self.servers = servers.Standalone()
+        self.addCleanup(self.servers.process.kill)
+        self.servers.minfs("mkdir", "/only")
+        self.servers.minfs("quota", "--files", "1", "/")
+        self.page = self.sign_in(self.servers.key)
+        status = sign_out(self, self.page)
+        self.expect_text("body", "the cluster has not stored that")
+        self.assertEqual(status(self.servers.url), 401)
+
     def test_the_printed_link_signs_in_once(self):
         self.servers = servers.Standalone(on_terminal=True)
         self.addCleanup(self.servers.process.kill)
@@ -201,6 +241,14 @@ class SecuredCluster(Case):
         expect(self.page.locator("tbody code")).to_have_text([second[0]])
         self.press(f"Delete the key {second[0]}")
         until("the sign-in ends", lambda: self.page.request.get(f"{self.servers.url}files").status == 401)
+
+    def test_a_sign_out_holds_at_every_console(self):
+        other = self.servers.start_console()
+        self.servers.fill(self.dir, {"a": "a"})
+        page = self.sign_in(self.servers.add_user("reader", f"read {self.dir}"))
+        status = sign_out(self, page)
+        expect(page.locator("h1")).to_have_text("Sign in")
+        self.assertEqual([status(self.servers.url), status(other)], [401, 401])
 
     def test_guessing_is_slowed_and_recorded(self):
         url, stranger = self.servers.start_console(), self.new_page().request

@@ -15,6 +15,7 @@ use minfs_sign_on::SignOn;
 use tokio::sync::Semaphore;
 
 use crate::cached::Cached;
+use crate::sign_outs::SignOuts;
 use crate::signature;
 use crate::text::Time;
 
@@ -64,6 +65,7 @@ impl Default for Settings {
 pub struct Console {
     pub(crate) settings: Settings,
     pub(crate) guesses: Guesses,
+    pub(crate) sign_outs: SignOuts,
     pub(crate) changes: Arc<Semaphore>,
     pub(crate) tolerance: Cached<Option<minfs_client::view::FaultTolerance>>,
     pub(crate) fsck: Cached<Result<(FileCheck, Time), minfs_client::Error>>,
@@ -90,6 +92,7 @@ impl Console {
         Console {
             settings,
             guesses: Guesses::default(),
+            sign_outs: SignOuts::new(&client),
             changes: Arc::new(Semaphore::new(MAX_CHANGES)),
             tolerance: Cached::default(),
             fsck: Cached::default(),

@@ -1,13 +1,13 @@
 //! The web console of MinFS. It shows files, their history, the cluster and its users in a browser.
 //!
-//! The `minfs` command creates a [`Console`] and calls its `serve` method. A console stores no persistent state. It
+//! The `minfs` command creates a [`Console`] and calls its `serve` method. A console stores nothing on its own disk. It
 //! acts for the signed-in user, so the MetaServers decide what is allowed. The server renders all pages from
 //! `templates/`. The scripts in `assets/` add dialogs, uploads, the time slider and the plots.
 //!
 //! Begin reading in `routes`, which maps each request to a page.
 //!
 //! - `server` accepts connections, and `console` holds the state that all requests share.
-//! - `visit` and `signature` authenticate a request.
+//! - `visit` and `signature` authenticate a request, and `sign_outs` knows the sessions that have ended.
 //! - `params` parses the parameters of a request, and `place` represents a path at a point in time.
 //! - `pages` has one module for each subject.
 //! - `cached` caches the results of expensive checks.
@@ -22,6 +22,7 @@ mod place;
 mod response;
 mod routes;
 mod server;
+mod sign_outs;
 mod signature;
 mod text;
 mod visit;

@@ -141,7 +141,7 @@ async fn to_its_end(visit: Visit) -> Result<Response> {
 
 async fn change(visit: &Visit) -> Result<Response> {
     match visit.request.view.as_str() {
-        "logout" => Ok(login::sign_out(&visit.request)),
+        "logout" => Ok(login::sign_out(visit).await),
         "new-folder" => edit::new_folder(visit).await,
         // A selection is posted to its dialog, because it may be too long for a URL.
         "rename" | "move" | "copy" if visit.params().has("ask") => edit::form(visit),

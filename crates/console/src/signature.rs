@@ -62,6 +62,8 @@ pub(crate) struct SessionCookie {
     /// Whether pages show the links for administrators. This flag gives no rights: the MetaServers decide what is
     /// allowed.
     pub is_administrator: bool,
+    /// A [`random`] string that tells this session from all others.
+    pub id: String,
 }
 
 impl SessionCookie {
@@ -71,7 +73,7 @@ impl SessionCookie {
             BASE64.encode(&self.key),
             self.until_ms,
             self.is_administrator,
-            random()
+            self.id
         );
         format!("{text}.{}", signer.sign(Purpose::Cookie, &text))
     }
@@ -83,6 +85,7 @@ impl SessionCookie {
             key: String::from_utf8(BASE64.decode(parts.next()?).ok()?).ok()?,
             until_ms: parts.next()?.parse().ok()?,
             is_administrator: parts.next()?.parse().ok()?,
+            id: parts.next()?.to_owned(),
         })
     }
 
@@ -102,6 +105,7 @@ mod tests {
             key: "a.key; of=anna".to_owned(),
             until_ms: 1234,
             is_administrator: false,
+            id: random(),
         };
         let signer = Signer::new("secret");
         let cookie = session.cookie(&signer);

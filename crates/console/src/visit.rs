@@ -141,35 +141,46 @@ impl Request {
         cookies.find_map(|cookie| str::from_utf8(cookie).ok()?.trim().strip_prefix(&start))
     }
 
-    /// Returns the signed-in user, or `None` if the session cookie is missing, invalid or expired.
+    /// Returns the signed-in user, or `None` if the session cookie is missing, invalid, expired or signed out.
     pub(crate) async fn authenticate(&self) -> Result<Option<Identity>> {
         let cookie = self.cookie(&self.cookie_name()).unwrap_or_default();
         let Some(session) = SessionCookie::claimed_by(cookie).filter(|it| it.until_ms > Time::now().0) else {
             return Ok(None);
         };
         self.take_turn().await?;
-        let key = match self.view.as_str() {
-            "cluster" | "logout" => self.console.key_in_outage(&session.key).await?,
-            _ => self.console.key(&session.key).await?,
+        let works_in_outage = ["cluster", "logout"].contains(&self.view.as_str());
+        let key = if works_in_outage {
+            self.console.key_in_outage(&session.key).await?
+        } else {
+            self.console.key(&session.key).await?
         };
         let key = self.judge(key, |key| {
             SessionCookie::is_signed(cookie, &Signer::new(&key.secret))
         });
-        Ok(key.map(|key| {
-            let signer = Signer::new(&key.secret);
-            let sent = [self.header("x-minfs-token"), self.params.get("token")];
-            Identity {
-                has_token: sent
-                    .iter()
-                    .any(|token| signer.verify(Purpose::Form, cookie, token)),
-                viewer: Viewer {
-                    user: key.user.clone(),
-                    is_administrator: session.is_administrator,
-                    token: signer.sign(Purpose::Form, cookie),
-                },
-                key: session.key,
-                rights: key,
-            }
+        let Some(key) = key else {
+            return Ok(None);
+        };
+        let is_signed_out = if works_in_outage {
+            self.console.sign_outs.contains_in_outage(&session).await?
+        } else {
+            self.console.sign_outs.contains(&session).await?
+        };
+        if is_signed_out {
+            return Ok(None);
+        }
+        let signer = Signer::new(&key.secret);
+        let sent = [self.header("x-minfs-token"), self.params.get("token")];
+        Ok(Some(Identity {
+            has_token: sent
+                .iter()
+                .any(|token| signer.verify(Purpose::Form, cookie, token)),
+            viewer: Viewer {
+                user: key.user.clone(),
+                is_administrator: session.is_administrator,
+                token: signer.sign(Purpose::Form, cookie),
+            },
+            session,
+            rights: key,
         }))
     }
 }
@@ -177,8 +188,7 @@ impl Request {
 /// The identity that a verified session cookie proves.
 pub(crate) struct Identity {
     pub viewer: Viewer,
-    /// The id of the access key with which the user has signed in.
-    pub key: String,
+    pub session: SessionCookie,
     /// The user of the access key, and the rights to which the key is restricted.
     pub rights: ScopedKey,
     /// Whether the request carries this session's anti-forgery token, which proves that it comes from a console page.

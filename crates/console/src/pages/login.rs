@@ -4,12 +4,12 @@ use askama::Template;
 use http::{StatusCode, header};
 use minfs_client::keys::ScopedKey;
 
-use crate::failure::Result;
+use crate::failure::{Failure, Result};
 use crate::place::encode;
 use crate::response::{self, Response, redirect};
 use crate::signature::{self, SessionCookie, Signer};
 use crate::text::Time;
-use crate::visit::Request;
+use crate::visit::{Request, Visit};
 
 /// How long a sign-in lasts, in seconds.
 pub(super) const LIFETIME: i64 = 12 * 3600;
@@ -109,6 +109,7 @@ pub(super) async fn sign_in(request: &Request, id: &str, key: &ScopedKey, next: 
         key: id.to_owned(),
         until_ms: Time::now().0 + LIFETIME * 1000,
         is_administrator: visible.sees_all,
+        id: signature::random(),
     };
     let mut response = redirect(own_view(next));
     set_cookie(
@@ -121,8 +122,18 @@ pub(super) async fn sign_in(request: &Request, id: &str, key: &ScopedKey, next: 
     Ok(response)
 }
 
-pub(crate) fn sign_out(request: &Request) -> Response {
-    let mut response = redirect("login");
+pub(crate) async fn sign_out(visit: &Visit) -> Response {
+    let request = &visit.request;
+    let mut response = match request.console.sign_outs.add(&visit.identity.session).await {
+        Ok(()) => redirect("login"),
+        Err(why) => {
+            let what = format!("you are signed out here, but the cluster has not stored that: {why}");
+            let advice =
+                "If somebody may have a copy of your cookie, delete the key with which you signed in.";
+            let failure = Failure::new(StatusCode::SERVICE_UNAVAILABLE, what, advice);
+            response::failed(None, &failure, None)
+        }
+    };
     set_cookie(request, &mut response, &request.cookie_name(), "", 0);
     response
 }

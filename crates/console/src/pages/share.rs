@@ -105,9 +105,9 @@ pub(crate) async fn link(visit: &Visit) -> Result<Response> {
     let until =
         Time::now().0 + lifetime.ok_or_else(|| Failure::invalid("a link works for 30 days at most"))?;
     // Sign with a long-lived key, because the link must outlive the temporary key of a single sign-on session.
-    let lasting =
-        TemporaryKey::parse(&visit.identity.key).map(|id| id.lasting().unwrap_or(id.origin.to_owned()));
-    let id = lasting.as_ref().unwrap_or(&visit.identity.key);
+    let lasting = TemporaryKey::parse(&visit.identity.session.key)
+        .map(|id| id.lasting().unwrap_or(id.origin.to_owned()));
+    let id = lasting.as_ref().unwrap_or(&visit.identity.session.key);
     let key = visit
         .request
         .console
@@ -174,9 +174,9 @@ pub(crate) fn commands(visit: &Visit) -> Result<Response> {
     if let Some(prefix) = &prefix {
         let key = format!(
             "export AWS_ACCESS_KEY_ID={} AWS_SECRET_ACCESS_KEY=YOUR_SECRET",
-            TemporaryKey::parse(&visit.identity.key)
+            TemporaryKey::parse(&visit.identity.session.key)
                 .filter(|id| !id.is_lasting)
-                .map_or(quoted(&visit.identity.key), |_| "YOUR_KEY".to_owned())
+                .map_or(quoted(&visit.identity.session.key), |_| "YOUR_KEY".to_owned())
         );
         let aws = format!(
             "aws --endpoint-url {} s3 ls {}",

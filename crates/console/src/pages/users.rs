@@ -146,8 +146,9 @@ async fn user(visit: &Visit, name: &str) -> Result<Response> {
         token: visit.token(),
         account: Account::new(user, view),
         is_own: view == "keys",
-        key_in_use: TemporaryKey::parse(&visit.identity.key).map_or(&visit.identity.key, |id| id.origin),
-        is_limited: TemporaryKey::parse(&visit.identity.key).is_some_and(|id| id.rules().is_some()),
+        key_in_use: TemporaryKey::parse(&visit.identity.session.key)
+            .map_or(&visit.identity.session.key, |id| id.origin),
+        is_limited: TemporaryKey::parse(&visit.identity.session.key).is_some_and(|id| id.rules().is_some()),
         can_invite: visit.request.console.has_entrance(),
     };
     visit.page(view, if page.is_own { "Your keys" } else { name }, &page)
@@ -161,14 +162,14 @@ pub(crate) async fn change(visit: &Visit) -> Result<Response> {
     let mut back = format!("{view}?user={}", encode(account));
     // A single sign-on session has only some of its user's rights, so the MetaServers only let it add keys. The
     // console labels and deletes them for it, with the gateway's rights.
-    let session = TemporaryKey::parse(&visit.identity.key)
+    let session = TemporaryKey::parse(&visit.identity.session.key)
         .filter(|id| id.rules().is_some() && account == visit.identity.viewer.user);
     let as_gateway = visit.request.console.client().acting_for(GATEWAY_ITSELF);
     // A single sign-on session from release 0.5.0 does not record which sign-on rules admitted it. So refuse to create
     // a key: that key would also get the rights of all the user's later sign-ins.
     if matches!(params.get("change"), "add-key" | "invite")
         && account == visit.identity.viewer.user
-        && TemporaryKey::parse(&visit.identity.key).is_some_and(|id| id.rules().is_none())
+        && TemporaryKey::parse(&visit.identity.session.key).is_some_and(|id| id.rules().is_none())
     {
         return Err(Failure::invalid(
             "this session is from before an upgrade: sign in again to make a key",
