@@ -27,6 +27,11 @@ fn bad_days() {
 }
 
 #[test]
+fn secrets_at_start() {
+    run("secrets_at_start", &[]);
+}
+
+#[test]
 fn an_office() {
     if modules().is_some() {
         run("office", &[]);
@@ -38,6 +43,7 @@ fn colleagues_on_laptops() {
     let tests = [
         "a_laptop_leaves_and_returns",
         "every_file_is_hers_and_other_accounts_stay_out",
+        "the_unit_of_a_mount_admits_only_root",
         "undo_brings_back_the_previous_content",
         "the_ca_bundle_outlasts_a_public_certificate",
     ];
@@ -53,7 +59,11 @@ fn colleagues_with_samba_and_a_browser() {
     {
         return skip("Samba or Chromium is missing: run `scripts/setup.sh samba browser`");
     }
-    run("colleagues", &["three_people_edit_undo_and_lose_a_laptop"]);
+    let tests = [
+        "three_people_edit_undo_and_lose_a_laptop",
+        "the_drive_is_safe_with_debians_settings",
+    ];
+    run("colleagues", &tests);
 }
 
 #[test]

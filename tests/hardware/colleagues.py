@@ -3,13 +3,14 @@
 import json
 import os
 import re
+import shutil
 import statistics
 import subprocess
 import time
 from pathlib import Path
 
-from hosts import KEYS, main, mount_loop, run, stop, tests_in, until, works
-from people import NAS, PASSWORD, Laptop, add_user, console, guide, office, open_in_word, serve, set_up_samba, smb, smb_works, smbclient
+from hosts import KEYS, main, mount_loop, run, start, stop, tests_in, until, works
+from people import GUIDES, NAS, PASSWORD, Laptop, add_user, console, guide, office, open_in_word, serve, set_up_samba, smb, smb_works, smbclient
 
 OFFER = "/projects/offers/offer.txt"
 
@@ -66,7 +67,7 @@ def test_three_people_edit_undo_and_lose_a_laptop():
         anna(r"mkdir projects/old; cd projects/old; for name in a $(printf 'b\344') c; do echo anna >$name; done; ln -s b* d; sync .")
         Path("old").mkdir()
         smb("carl", "cd projects/old; lcd old; prompt; mget *")
-        assert {it.name: it.read_text() for it in Path("old").iterdir()} == dict.fromkeys(["a", "b\uefe4", "c", "d"], "anna\n")
+        assert {it.name: it.read_text() for it in Path("old").iterdir()} == dict.fromkeys(["a", "b\uefe4", "c"], "anna\n")
         anna("rm projects/old/b*")
         assert not smb_works("carl", "get projects/old/b\uefe4 gone")
         smb("carl", "deltree projects/old")
@@ -92,6 +93,36 @@ def test_three_people_edit_undo_and_lose_a_laptop():
             row.get_by_role("button", name="Delete the key").click()
             row.wait_for(state="detached")
         anna("cat projects/offers/offer.txt", 1)
+
+
+def test_the_drive_is_safe_with_debians_settings():
+    with office():
+        shutil.copy("/usr/share/samba/smb.conf", "/etc/samba/smb.conf")
+        add_user("carl")
+        set_up_samba()
+        for path in ("contracts/lease", "scratch/note", "scratch/._notes", "scratch/._note"):
+            run(f"minfs put -p - /projects/{path}", input=b"signed")
+
+        smb("carl", "ls")
+        assert "ACCESS_DENIED" in run([*smbclient("carl"), "--max-protocol=SMB2_10", "-c", "ls"], 1)
+
+        assert "carl" in run(f"rpcclient {NAS} -U carl%{PASSWORD} -c enumdomusers")
+        for stranger in ("%", "stranger%guess"):
+            for command in (f"rpcclient {NAS} -c enumdomusers", f"smbclient -L {NAS}"):
+                said = run(f"{command} -U {stranger}", None)
+                assert "NT_STATUS" in said and "carl" not in said and "MinFS" not in said, said
+
+        assert {"._notes", "._note"} <= set(smb("carl", "ls projects/scratch/*").split())
+        smb("carl", "cd projects/scratch; get note; get ._note; get ._notes; put note ._new; rm ._note")
+        assert Path("._notes").read_text() == Path("._note").read_text() == stored("/projects/scratch/._new") == "signed"
+
+        links = {"folder": "../contracts", "file": "../contracts/lease", "outside": "/etc/passwd", "dangling": "gone", "a:b": "note"}
+        for name, target in links.items():
+            run(f"minfs ln -s {target} /projects/scratch/{name}")
+        for command in ("rm folder/lease", "deltree folder", "rm file", "rename folder/lease moved"):
+            run([*smbclient("carl"), "-c", f"cd projects/scratch; {command}"], None)
+        smb("carl", "deltree projects/scratch")
+        assert run("minfs ls /projects").split() == ["contracts"] and stored("/projects/contracts/lease") == "signed"
 
 
 def test_every_file_is_hers_and_other_accounts_stay_out():
@@ -122,6 +153,17 @@ def test_every_file_is_hers_and_other_accounts_stay_out():
         run("minfs user delete bert")
         until("the deleted user is refused", lambda: not works(bert.words("ls projects/.past")))
         assert "Permission denied" not in bert("ls -l ~; df projects; fusermount3 -u projects")
+
+
+def test_the_unit_of_a_mount_admits_only_root():
+    with office():
+        run("minfs put - /projects/private", input=b"salaries")
+        unit = (GUIDES.parents[1] / "ops/minfs-mount@.service").read_text()
+        variables = " ".join(re.findall("^Environment=(.*)", unit, re.M))
+        command = re.search("^ExecStart=/usr/bin/(.*)", unit, re.M)[1].replace("%f", "/mnt")
+        start("mount", ["sh", "-c", f"export {variables} MINFS_SERVER=localhost:9090; exec {command}"])
+        until("root reads the file", lambda: works("grep salaries /mnt/projects/private"))
+        assert "Permission denied" in run("setpriv --reuid nobody --regid nogroup --clear-groups cat /mnt/projects/private", 1)
 
 
 def undo_works_after(anna, saves):
