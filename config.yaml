@@ -148,8 +148,9 @@ backup:
   keep_weekly: 0
   # Keep the newest backup of each month, for this many months.
   keep_monthly: 0
-  # If true, backups include the content of files. If false, they contain only the metadata.
-  with_content: false
+  # If true, backups include the content of files. If false, they are metadata only, and cannot bring back a file whose
+  # disks are lost.
+  with_content: true
   # The maximum bytes of file content that a backup copies per second, such as 50MiB. 0 means no limit.
   bwlimit: 0
   # The file with the key that encrypts the backups. If the value is empty, backups are not encrypted.

@@ -57,6 +57,8 @@ pub struct Schedule {
 pub struct BackupStatus {
     /// The configured time between two backups, from `backup.every`.
     pub every: Duration,
+    /// Whether the schedule leaves out the content of files, from `backup.with_content`.
+    pub is_metadata_only: bool,
     /// The time at which the newest backup began, or `None` if no backup is known.
     pub newest: Option<Instant>,
     /// Whether backups need attention: the last attempt failed, the newest backup is incomplete, or another cluster
@@ -98,6 +100,7 @@ pub async fn make_backups(
         let publish = |newest, failed, content| {
             status.send_replace(Some(BackupStatus {
                 every,
+                is_metadata_only: !schedule.settings.with_content,
                 newest,
                 failed,
                 content,
@@ -229,7 +232,7 @@ impl Schedule {
                 tolerance::Backup::Elsewhere
             }
         } else {
-            tolerance::Backup::Unknown
+            tolerance::Backup::MetadataOnly
         }
     }
 
@@ -319,9 +322,9 @@ impl Schedule {
 
     async fn create(&self, place: &BackupLocation, client: &Client) -> Result<Manifest, Error> {
         if !self.settings.with_content {
-            let made = place.create(client).await?;
-            log::info!(
-                "made {} in {place}: {} bytes; {NO_CONTENT}",
+            let made = place.create_metadata_only(client).await?;
+            log::warn!(
+                "made {} in {place}: {} bytes; {NO_CONTENT} (backup.with_content)",
                 made.name,
                 made.bytes
             );

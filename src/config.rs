@@ -223,7 +223,7 @@ section! {
         /// `keep_monthly`: the number of months for which the newest backup of each month is kept.
         keep_monthly: usize = 0, number(0..=100_000);
         /// `with_content`: whether backups include the content of files in addition to the metadata.
-        with_content: bool = false, boolean;
+        with_content: bool = true, boolean;
         /// `bwlimit`: the maximum bytes of content that a backup copies per second. 0 means no limit.
         bwlimit: Bytes = 0, rate;
         /// `key_file`: the file with the key that encrypts backups. If the setting is empty, null or missing, backups

@@ -390,6 +390,13 @@ fn backups(registry: &mut Registry, status: &BackupStatus) {
     }
     let help = "1 if the last try to make a backup failed";
     gauge(registry, "backup_failed", help, status.failed.into());
+    let help = "1 if the scheduled backups are metadata only (backup.with_content is false)";
+    gauge(
+        registry,
+        "backup_metadata_only",
+        help,
+        status.is_metadata_only.into(),
+    );
 }
 
 fn gauge(registry: &mut Registry, name: &str, help: &str, value: u64) {

@@ -33,7 +33,7 @@ security: { tls: required }
 scheduler: { fsck_interval: 200ms, gc_interval: 200ms }
 cluster: { heartbeat_timeout: 1s }
 history: { keep: 1s }
-backup: { to: backups, every: 10s }
+backup: { to: backups, every: 10s, with_content: false }
 """
 # How the source names a metric: as the first argument of `register…`, after the registry, or in a tuple before its help text.
 _REGISTRATION = re.compile(r'\.register\w*\(\s*"(\w+)"|\bregistry,\s*"(\w+)"|\(\s*"([a-z_]+)",\s*"[A-Z0-9][^"]* ')

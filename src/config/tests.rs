@@ -257,7 +257,7 @@ fn every_key_changes_its_setting() {
     check("backup.keep_daily", "2", &|c| c.backup.keep_daily = 2);
     check("backup.keep_weekly", "3", &|c| c.backup.keep_weekly = 3);
     check("backup.keep_monthly", "4", &|c| c.backup.keep_monthly = 4);
-    check("backup.with_content", "true", &|c| c.backup.with_content = true);
+    check("backup.with_content", "false", &|c| c.backup.with_content = false);
     check("backup.bwlimit", "2M/s", &|c| c.backup.bwlimit = 2 << 20);
     check("backup.key_file", "/k", &|c| {
         c.backup.key_file = Some("/k".into())

@@ -254,7 +254,7 @@ impl Restoration {
                 "Start all DataServers, and give them the content: minfs backup repair{key} {place}/{name}"
             ),
             None => format!(
-                "This backup holds no content. If the DataServers are lost, too, restore {place}/{name} instead."
+                "This backup is metadata only. If the DataServers are lost, too, restore {place}/{name} instead."
             ),
         })
     }
@@ -474,7 +474,13 @@ impl fmt::Display for Restoration {
                     "It lacks blocks of {count} files: `minfs backup verify` names them.\n"
                 )?,
             }
-        } else if is_old {
+        } else {
+            writeln!(
+                f,
+                "It is metadata only: the content of files must still be on the DataServers.\n"
+            )?;
+        }
+        if self.manifest.content.is_none() && is_old {
             writeln!(
                 f,
                 "It is older than history.keep ({}). Files that were deleted or replaced since then may have lost their blocks: \

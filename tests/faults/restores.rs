@@ -207,7 +207,7 @@ impl World {
         fs::create_dir(&place).unwrap();
         done(
             &self.cluster.servers(),
-            &["backup", "create", place.to_str().unwrap()],
+            &["backup", "create", "--metadata-only", place.to_str().unwrap()],
         );
         self.backups.push(self.files.clone());
     }

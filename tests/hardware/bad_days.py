@@ -263,7 +263,7 @@ def test_root_strangers_and_kills_do_not_stop_the_next_backup():
     os.remove("place/backup-20990101T000000.000Z.json")
     # Release 0.5.0 left files of root there.
     run("find place -name backup-* -exec chown 0:0 {} +")
-    assert "now belong to the account" in run("minfs backup create place")
+    assert "now belong to the account" in run("minfs backup create --metadata-only place")
     assert {path.stat().st_uid for path in Path("place").glob("backup-*")} == {4711}
     run(f"{account} minfs backup prune --keep-last 1 place")
     assert all(path.exists() for path in strangers)

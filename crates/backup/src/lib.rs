@@ -1,4 +1,4 @@
-//! Backups of a cluster: the metadata of all files at one moment, and optionally their content.
+//! Backups of a cluster: the metadata of all files at one moment, and their content unless the operator leaves it out.
 //!
 //! `minfs backup`, the backup schedule of the MetaServers, and the restore commands use this crate. Begin with
 //! [`BackupLocation`], the *backup location*: a directory, or a prefix in an S3 bucket. `docs/reference/backup-format.md`
@@ -49,8 +49,8 @@ pub use self::place::BackupLocation;
 pub use self::prune::{Deleted, Outdated};
 pub use self::retention::Keep;
 
-/// The warning that is shown whenever a backup without content is made or listed.
-pub const NO_CONTENT: &str = "a backup holds no content of files, only names, attributes and block locations: it does not replace a lost DataServer";
+/// The warning that is shown whenever a metadata-only backup is made or listed.
+pub const NO_CONTENT: &str = "a metadata-only backup holds no content of files, only names, attributes and block locations: it cannot bring back a file whose disks are lost";
 
 /// Why a backup cannot be made or used.
 #[derive(Debug, thiserror::Error)]

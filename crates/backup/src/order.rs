@@ -230,7 +230,9 @@ impl BackupLocation {
                      ..
                  }| {
                     match content {
-                        None => Some(format!("A newer backup exists, without content: {newest}.")),
+                        None => Some(format!(
+                            "A newer backup exists, but it is metadata only: {newest}."
+                        )),
                         Some(_) => name
                             .is_some()
                             .then(|| format!("A newer backup exists: {newest}.")),

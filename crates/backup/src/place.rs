@@ -271,7 +271,7 @@ impl BackupLocation {
             };
             if lacks(&found) {
                 Err(Error::Usage(format!(
-                    "{self}/{} holds no content of files: it was made without --with-content",
+                    "{self}/{} holds no content of files: it is a metadata-only backup",
                     found.name
                 )))
             } else {

@@ -23,12 +23,12 @@ use crate::{BackupLocation, Error, Result, blocking, objects};
 const PART_BYTES: u64 = 8 << 20;
 
 impl BackupLocation {
-    /// Makes a backup without content: reads the state from a follower, writes it, reads it back, and compares its hash.
+    /// Makes a metadata-only backup: reads the state from a follower, writes it, reads it back, and compares its hash.
     ///
     /// # Errors
     /// Can fail with any variant of [`Error`]. The partial backup is then removed, if the backup location and the
     /// cluster are still reachable.
-    pub fn create<'a>(&'a self, client: &'a Client) -> BoxFuture<'a, Result<Manifest>> {
+    pub fn create_metadata_only<'a>(&'a self, client: &'a Client) -> BoxFuture<'a, Result<Manifest>> {
         Box::pin(async move {
             self.remove_leftovers(client).await;
             let (summary, pieces) = self.read_state(client, String::new()).await?;

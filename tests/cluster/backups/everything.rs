@@ -86,10 +86,7 @@ async fn one_server_comes_back_from_its_encrypted_backup_alone() {
     drop(server);
 
     // A backup is due at the start, before the DataServer is ready.
-    let schedule = format!(
-        "backup: {{ to: {place}, with_content: true, key_file: {} }}\n",
-        text(&key)
-    );
+    let schedule = format!("backup: {{ to: {place}, key_file: {} }}\n", text(&key));
     fs::write(
         data.join("config.yaml"),
         fs::read_to_string(data.join("config.yaml")).unwrap() + &schedule,

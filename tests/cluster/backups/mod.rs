@@ -2,8 +2,10 @@
 //!
 //! Begin with `everything`, which checks that a backup is complete. `places` tests backup locations, `damage` tests
 //! damaged clusters and damaged backups, and `drill` restores after the loss of a whole site.
+//! `defaults` tests what a user gets who gives no option.
 
 mod damage;
+mod defaults;
 mod drill;
 mod everything;
 mod places;
@@ -145,7 +147,7 @@ impl Operator {
     /// Makes a backup. Returns its path, and the bytes that it has copied.
     #[track_caller]
     fn back_up(&self, place: &str) -> (String, u64) {
-        let made = self.json(0, &["backup", "create", "--with-content", place]);
+        let made = self.json(0, &["backup", "create", place]);
         let name = made["name"].as_str().unwrap();
         (
             format!("{place}/{name}"),

@@ -270,7 +270,10 @@ async fn after_a_restore_moved_blocks_are_read_and_newer_ones_held_back_without_
     let moved = put_file(&cluster, "/moved", 1).await;
     let place = cluster.dir().join("backups");
     fs::create_dir(&place).unwrap();
-    done(&servers, &["backup", "create", place.to_str().unwrap()]);
+    done(
+        &servers,
+        &["backup", "create", "--metadata-only", place.to_str().unwrap()],
+    );
     let newer = put_file(&cluster, "/newer", 2).await;
     data.start(2);
     data.alive(&client, 3).await;

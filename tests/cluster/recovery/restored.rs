@@ -122,7 +122,7 @@ async fn a_cluster_begins_anew_from_a_backup_with_every_file_whole() {
     busy.go_on().await;
 
     let place = cluster.dir().join("backups");
-    let create = ["backup", "create", place.to_str().unwrap()];
+    let create = ["backup", "create", "--metadata-only", place.to_str().unwrap()];
     let missing = ended(minfs(&servers, &create).spawn().unwrap(), "create");
     refused(&missing, "No such file or directory");
     fs::create_dir(&place).unwrap();
@@ -130,7 +130,7 @@ async fn a_cluster_begins_anew_from_a_backup_with_every_file_whole() {
     let full = SmallDisk::mount(&small, 8);
     if let Some(disk) = &full {
         disk.fill(0);
-        let create = ["backup", "create", small.to_str().unwrap()];
+        let create = ["backup", "create", "--metadata-only", small.to_str().unwrap()];
         let output = ended(minfs(&servers, &create).spawn().unwrap(), "create");
         refused(&output, "No space left on device");
     }

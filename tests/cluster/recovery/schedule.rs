@@ -17,7 +17,7 @@ async fn the_leader_makes_backups_and_deletes_old_ones() {
     };
     let mut cluster = Cluster::new(Setup {
         history: "{ keep: 2s }",
-        backup: "{ to: 's3://disaster/minfs', every: 1s, keep: 3s }".to_owned(),
+        backup: "{ to: 's3://disaster/minfs', every: 1s, keep: 3s, with_content: false }".to_owned(),
         ..Setup::with_nodes(1)
     });
     let environment = s3.environment();
@@ -58,9 +58,9 @@ async fn the_leader_makes_backups_and_deletes_old_ones() {
     })
     .await;
 
-    for command in ["create", "list"] {
-        assert!(run(&["backup", command]).contains("holds no content"));
-        assert!(run(&["backup", command, "--json"]).contains("has_content"));
+    for command in [&["backup", "create", "--metadata-only"][..], &["backup", "list"]] {
+        assert!(run(command).contains("holds no content"));
+        assert!(run(&[command, &["--json"]].concat()).contains("has_content"));
     }
     let mut without_keys = minfs(&servers, &["backup", "list"]);
     let without_keys = without_keys
@@ -78,6 +78,7 @@ async fn the_leader_makes_backups_and_deletes_old_ones() {
     let age = metric(&monitoring, "minfs_backup_age_seconds").await.unwrap();
     assert!(age < 20.0, "{age}");
     assert_eq!(metric(&monitoring, "minfs_backup_failed").await, Some(0.0));
+    assert_eq!(metric(&monitoring, "minfs_backup_metadata_only").await, Some(1.0));
     // A backup that is under way would retry for five minutes. One that begins without its place fails at once.
     cluster.kill(0);
     s3.kill();

@@ -287,7 +287,10 @@ fn files_are_private_and_those_of_an_earlier_release_are_closed() {
         assert!(opened.unwrap().success());
         let running = Standalone::start(&data, &[]);
         put(&running.server, &local, "/file");
-        done(&running.server, &["backup", "create", backups.to_str().unwrap()]);
+        done(
+            &running.server,
+            &["backup", "create", "--metadata-only", backups.to_str().unwrap()],
+        );
         assert_eq!(open_to_others(&data), [] as [PathBuf; 0]);
         assert_eq!(open_to_others(&backups), [backups.as_path()]);
     }

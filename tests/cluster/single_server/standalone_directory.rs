@@ -357,7 +357,13 @@ async fn backups_go_on_after_one_from_a_clock_that_was_ahead() {
     let server = Standalone::start(dir.path(), &[]);
     let made = done(
         &server.server,
-        &["--json", "backup", "create", backups.to_str().unwrap()],
+        &[
+            "--json",
+            "backup",
+            "create",
+            "--metadata-only",
+            backups.to_str().unwrap(),
+        ],
     );
     stop(server);
     let mut manifest: serde_json::Value = serde_json::from_str(&made).unwrap();
@@ -365,7 +371,7 @@ async fn backups_go_on_after_one_from_a_clock_that_was_ahead() {
     (manifest["name"], manifest["time"]) = (ahead.into(), "2999-01-01T00:00:00Z".into());
     fs::write(backups.join(format!("{ahead}.json")), manifest.to_string()).unwrap();
     let config = dir.path().join("config.yaml");
-    let schedule = "backup: { to: '${config_dir}/backups', every: 200ms }";
+    let schedule = "backup: { to: '${config_dir}/backups', every: 200ms, with_content: false }";
     fs::write(&config, fs::read_to_string(&config).unwrap() + schedule).unwrap();
     let server = Standalone::start(dir.path(), &[]);
     eventually("there are two more backups", async || {

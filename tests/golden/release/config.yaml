@@ -149,7 +149,7 @@ backup:
   # Keep the newest backup of each month, for this many months.
   keep_monthly: 0
   # If true, backups include the content of files. If false, they contain only the metadata.
-  with_content: false
+  with_content: true
   # The maximum bytes of file content that a backup copies per second, such as 50MiB. 0 means no limit.
   bwlimit: 0
   # The file with the key that encrypts the backups. If the value is empty, backups are not encrypted.

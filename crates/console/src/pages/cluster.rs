@@ -61,6 +61,7 @@ struct Space {
 struct Backup {
     last: Option<Time>,
     has_failed: bool,
+    is_metadata_only: bool,
 }
 
 #[derive(Template)]
@@ -142,6 +143,7 @@ pub(crate) async fn cluster(visit: &Visit) -> Result<Response> {
     let backup = of_leader("backup_every_seconds").map(|_| Backup {
         last: of_leader("backup_age_seconds").map(|age| Time(Time::now().0 - (age * 1000.0) as i64)),
         has_failed: of_leader("backup_failed") == Some(1.0),
+        is_metadata_only: of_leader("backup_metadata_only") == Some(1.0),
     });
     let check = fsck.as_ref().and_then(|fsck| fsck.as_ref().ok());
     let (mut level, verdict) = match (&cluster.health, &fsck, &upkeep) {

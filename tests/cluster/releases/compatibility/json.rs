@@ -235,13 +235,14 @@ async fn documents() -> Documents {
     script.run("mounts --end $", &session.id().to_string());
     let place = dir.path().join("backups").display().to_string();
     fs::create_dir(&place).unwrap();
-    let created = script.run("backup create $", &place);
+    let created = script.run("backup create --metadata-only $", &place);
     let name = created["name"].as_str().unwrap_or_else(|| panic!("{created}"));
     let backup = format!("{place}/{name}");
     script.run("backup list $", &place);
     script.run("backup verify $", &backup);
     script.run("backup delete $", &backup);
     for name in [
+        "backup create $",
         "backup create --with-content $",
         "backup verify --read-data $",
         "backup extract $ /d extracted",

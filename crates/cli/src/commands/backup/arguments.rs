@@ -33,12 +33,14 @@ pub(crate) struct Backup {
 pub(crate) enum BackupCommand {
     /// Make a consistent backup while the cluster stays in use
     ///
-    /// Without --with-content, the backup contains only metadata: the names, attributes and block locations of files.
-    /// Such a backup relies on the DataServers, which keep the content for the time set in history.keep.
-    #[command(mut_arg("bwlimit", |limit| limit.requires("with_content")))]
+    /// The backup contains the metadata and the content of all files. Only blocks that the backup location does not have
+    /// yet are copied, so you can resume an interrupted backup by running the command again.
     Create {
-        /// Also back up the content of files. Only blocks that the backup location does not have yet are copied, so you
-        /// can resume an interrupted backup by running the command again
+        /// Back up only the names, attributes and block locations of files. Such a backup cannot bring back a file whose
+        /// disks are lost. It relies on the DataServers, which keep the content for the time set in history.keep
+        #[arg(long, conflicts_with_all = ["with_content", "bwlimit"])]
+        metadata_only: bool,
+        /// Back up the content of files, which is the default
         #[arg(long)]
         with_content: bool,
         #[command(flatten)]
@@ -152,7 +154,7 @@ impl BackupCommand {
     /// Threads that start later inherit the priority.
     pub(crate) fn set_priority(&self) {
         if let BackupCommand::Create {
-            with_content: true, ..
+            metadata_only: false, ..
         }
         | BackupCommand::Follow(_) = self
         {

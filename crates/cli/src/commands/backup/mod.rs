@@ -81,18 +81,22 @@ impl Backups<'_> {
     async fn run(self, out: &mut Output, command: BackupCommand) -> Result<Exit, Failure> {
         match command {
             BackupCommand::Create {
-                with_content,
+                metadata_only,
+                with_content: _,
                 bandwidth,
                 place,
             } => {
                 let place = self.place_to_write(out, place).await?;
-                if with_content {
+                if !metadata_only {
                     return self
                         .create(out, &place, bandwidth.limit(content::files(self.client, JOBS)))
                         .await;
                 }
-                let manifest = place.create(self.client).await?;
-                let lines = description(&manifest, &format!("made and read back, in {place}"));
+                let manifest = place.create_metadata_only(self.client).await?;
+                let lines = description(
+                    &manifest,
+                    &format!("metadata only, made and read back, in {place}"),
+                );
                 Ok(outcome(out, &manifest, &lines, json!({}), &[]))
             }
             BackupCommand::Follow(follow) => follow.run(&self, out).await,
@@ -196,7 +200,10 @@ impl Backups<'_> {
             return Ok(outcome(
                 out,
                 &manifest,
-                &description(&manifest, &format!("its metadata are sound, in {place}")),
+                &description(
+                    &manifest,
+                    &format!("metadata only, and its metadata are sound, in {place}"),
+                ),
                 json!({}),
                 &[],
             ));

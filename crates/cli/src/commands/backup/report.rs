@@ -10,6 +10,7 @@ use crate::shared::terminal::output::{Output, amount, counted, human, printable}
 fn document(manifest: &Manifest) -> Value {
     let mut document = json!(manifest);
     document["has_content"] = manifest.content.is_some().into();
+    document["metadata_only"] = manifest.content.is_none().into();
     document["encrypted"] = manifest.key_id.is_some().into();
     document
         .as_object_mut()
@@ -161,6 +162,7 @@ pub(super) async fn list(out: &mut Output, place: &BackupLocation) -> Result<(),
 fn print_table(out: &mut Output, backups: Vec<Listed>) {
     let mut lines = vec![["NAME", "FILES", "SIZE", "LOG ENTRY", "CONTENT", "COPIED"].map(str::to_owned)];
     let has_unreadable = backups.iter().any(|backup| backup.manifest.is_err());
+    let mut has_metadata_only = false;
     for Listed { name, manifest } in backups {
         let found = match manifest {
             Ok(found) => found,
@@ -174,10 +176,11 @@ fn print_table(out: &mut Output, backups: Vec<Listed>) {
                 "{name} lacks blocks of {count} files: `minfs backup verify` names them"
             ));
         }
+        has_metadata_only |= found.content.is_none();
         let sizes = found
             .content
             .map(|content| [content.bytes, content.copied_bytes].map(human));
-        let [content, copied] = sizes.unwrap_or_else(|| ["-", "-"].map(str::to_owned));
+        let [content, copied] = sizes.unwrap_or_else(|| ["metadata-only", "-"].map(str::to_owned));
         lines.push([
             name,
             found.files.to_string(),
@@ -187,20 +190,13 @@ fn print_table(out: &mut Output, backups: Vec<Listed>) {
             copied,
         ]);
     }
-    if lines[1..].iter().any(|line| line[4] != "-") {
-        return out.table(&lines);
-    }
-    let lines: Vec<_> = lines
-        .into_iter()
-        .map(|[name, files, size, entry, ..]| [name, files, size, entry])
-        .collect();
     out.table(&lines);
-    // Print this note to stderr, because scripts parse the table on stdout.
-    out.remark(if lines.len() > 1 {
-        NO_CONTENT
-    } else if has_unreadable {
-        "no backup here can be read"
-    } else {
-        "no backup here is complete yet"
-    });
+    // Print these notes to stderr, because scripts parse the table on stdout.
+    if has_metadata_only {
+        out.remark(NO_CONTENT);
+    } else if lines.len() == 1 && has_unreadable {
+        out.remark("no backup here can be read");
+    } else if lines.len() == 1 {
+        out.remark("no backup here is complete yet");
+    }
 }

@@ -215,6 +215,8 @@ impl Voter {
 pub enum Backup {
     /// No such backup is known.
     Unknown,
+    /// The scheduled backups leave out the content of files.
+    MetadataOnly,
     /// The last backup has failed or is incomplete. Earlier backups may exist.
     Failing,
     /// The backup is on the same file system as this MetaServer's data.

@@ -43,7 +43,11 @@ fn single_server(backup: Backup) -> &'static str {
     match backup {
         Backup::Unknown => {
             "This is a single server, and no backup is known: all files would be lost with its disk. \
-                            Schedule backups to another disk with `backup.to` and `backup.with_content`"
+                            Schedule backups to another disk with `backup.to`"
+        }
+        Backup::MetadataOnly => {
+            "This is a single server, and its scheduled backups are metadata only: all files would be lost with its disk. \
+             Remove `backup.with_content: false` from its settings"
         }
         Backup::Failing => {
             "This is a single server, and its last scheduled backup has failed: all that no earlier backup has \

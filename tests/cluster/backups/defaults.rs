@@ -1,0 +1,83 @@
+//! What a backup holds, and what a restore brings back, if the user gives no option.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use tempfile::TempDir;
+
+use super::{Operator, text};
+use crate::single_server::standalone::{Standalone, turn};
+use crate::support::wait::eventually;
+
+/// Returns the paths of a data directory and of an empty backup location in `dir`.
+fn data_and_place(dir: &TempDir) -> (PathBuf, String) {
+    let place = dir.path().join("place");
+    fs::create_dir(&place).unwrap();
+    (dir.path().join("data"), text(&place).to_owned())
+}
+
+fn add_settings(data: &Path, settings: &str) {
+    let file = data.join("config.yaml");
+    fs::write(&file, fs::read_to_string(&file).unwrap() + settings).unwrap();
+}
+
+#[tokio::test]
+async fn the_command_and_the_schedule_back_up_the_content() {
+    let _turn = turn();
+    let dir = TempDir::new().unwrap();
+    let (data, place) = data_and_place(&dir);
+    let scheduled = TempDir::new().unwrap();
+    let scheduled = text(scheduled.path());
+    let server = Standalone::start(&data, &[]);
+    let operator = Operator::of(&server.server);
+    let files = operator.put("/home", 1, [10, 1_000_000]);
+    operator.ends(0, &["backup", "create", &place]);
+    drop(server);
+
+    add_settings(&data, &format!("backup: {{ to: {scheduled} }}\n"));
+    let server = Standalone::start(&data, &[]);
+    eventually("a backup is made", async || !operator.list(scheduled).is_empty()).await;
+    drop(server);
+    fs::remove_dir_all(&data).unwrap();
+    for place in [&place, scheduled] {
+        assert_eq!(operator.extracted(0, place, "/home"), files);
+    }
+}
+
+#[tokio::test]
+async fn a_metadata_only_backup_is_called_so_wherever_it_is_shown() {
+    let _turn = turn();
+    let dir = TempDir::new().unwrap();
+    let (data, place) = data_and_place(&dir);
+    drop(Standalone::start(&data, &[]));
+    add_settings(
+        &data,
+        &format!("backup: {{ to: {place}, with_content: false }}\n"),
+    );
+    let server = Standalone::start(&data, &[]);
+    let operator = Operator::of(&server.server);
+    eventually("the cluster names the kind of its backups", async || {
+        let output = operator.command(&["cluster"]).output().unwrap();
+        String::from_utf8_lossy(&output.stdout).contains("backups are metadata only")
+    })
+    .await;
+    let log = fs::read_to_string(data.join("minfs.log")).unwrap();
+    assert!(log.contains("a metadata-only backup"), "{log}");
+
+    let whole = operator.json(0, &["backup", "create"]);
+    assert_eq!(whole["metadata_only"], false);
+    let create = ["backup", "create", "--metadata-only"];
+    for command in [&create[..], &["backup", "verify"]] {
+        operator.says(0, "metadata only", command);
+        assert_eq!(operator.json(0, command)["metadata_only"], true);
+    }
+    let listed = operator.ends(0, &["backup", "list"]);
+    let rows = listed.lines().filter(|line| line.starts_with("backup-"));
+    let marked = Vec::from_iter(rows.map(|row| row.contains("metadata-only")));
+    assert_eq!(marked, [true, false, true, true], "{listed}");
+    operator.says(
+        2,
+        "cannot be used with",
+        &[&create[..], &["--with-content"]].concat(),
+    );
+}
