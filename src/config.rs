@@ -10,6 +10,7 @@
 //! Invariant: every value of a [`Config`] from here is valid; callers need no checks.
 
 pub mod arguments;
+mod former;
 mod node;
 mod paths;
 mod read;
@@ -29,6 +30,7 @@ use minfs_security::Mode;
 
 use crate::domain::command::MAX_REPLICAS;
 
+pub(crate) use former::FormerSettings;
 pub use minfs_actors::raft_node::settings::{Peer, ReadMode};
 pub use node::{NodeSettings, Overrides};
 pub(crate) use paths::{CONFIG_DIR, STANDALONE_TITLE};

@@ -57,7 +57,7 @@ mod relay;
 mod restore;
 
 use self::credentials::Credentials;
-use self::directory::Directory;
+use self::directory::{Directory, Inherited};
 use self::disk::{Reserve, Watch};
 use self::frontends::{Backend, Frontends};
 use self::meta_server::MetaServer;
@@ -192,7 +192,7 @@ async fn serve(
     // Read the files of options such as `--apply` and `--sign-on` first, so that an invalid file does not leave a
     // half-initialized data directory behind.
     let startup = arguments.startup()?;
-    let secret = Restore::prepare(arguments, &paths).await?;
+    let inherited = Restore::prepare(arguments, &paths).await?;
     match &*paths {
         // Lock the directory first, so that a second server on the same directory fails before it touches the settings.
         [path] if disks::is_single(path, encryption).await? => {
@@ -200,30 +200,30 @@ async fn serve(
                 arguments,
                 startup,
                 Directory::lock(path, encryption)?,
-                secret.as_deref(),
+                &inherited,
                 is_ready,
                 stop,
             )
             .await
         }
-        _ => disks::serve(arguments, startup, paths, secret.as_deref(), is_ready, stop).await,
+        _ => disks::serve(arguments, startup, paths, &inherited, is_ready, stop).await,
     }
 }
 
 /// Runs the server with a single data directory. If an existing directory lacks a part such as `meta/` or `blocks/`,
-/// fails without recreating that part. A new directory adopts `secret`, the `secrets.key` of the backup being restored.
+/// fails without recreating that part. A new directory adopts what is `inherited` from the backup being restored.
 async fn serve_single(
     arguments: &ServerArguments,
     startup: Startup,
     dir: Directory,
-    secret: Option<&[u8]>,
+    inherited: &Inherited,
     is_ready: &AtomicBool,
     stop: oneshot::Receiver<()>,
 ) -> Result<()> {
     let restore = Restore::begin(arguments, &dir).await?;
     let environment = Credentials::from_environment()?;
     dir.check_parts(environment.is_none())?;
-    dir.adopt_secret(secret)?;
+    dir.adopt(inherited)?;
     let settings = open(&dir, None)?;
     let credentials = Credentials::of(environment, &dir.path)?;
     let address = &settings.peer.grpc_addr;

@@ -1,4 +1,4 @@
-//! The settings in effect as the text of a `config.yaml`, for `--check-config`.
+//! The settings in effect as the text of a `config.yaml`, for `--check-config` and for backups.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -10,7 +10,7 @@ use minfs_proto::transport::address::HostPort;
 use minfs_security::Mode;
 use serde_json::{Value, json};
 
-use super::{NodeSettings, Peer};
+use super::{Config, NodeSettings, Peer};
 
 /// Converts the value of a setting to JSON for printing. JSON is valid YAML, so it can go straight into the output.
 pub(super) trait Shown {
@@ -64,6 +64,25 @@ pub(super) fn setting(text: &mut String, key: &str, value: &dyn Shown, is_bytes:
     text.push_str(&format!("  {key}:{value}\n"));
 }
 
+impl Config {
+    /// Returns all settings as the text of a `config.yaml`.
+    pub(super) fn text(&self) -> String {
+        let mut text = String::new();
+        self.server.show(&mut text);
+        self.database.show(&mut text);
+        self.cluster.show(&mut text);
+        self.etcd.show(&mut text);
+        self.raft.show(&mut text);
+        self.scheduler.show(&mut text);
+        self.history.show(&mut text);
+        self.backup.show(&mut text);
+        self.security.show(&mut text);
+        self.logging.show(&mut text);
+        self.monitoring.show(&mut text);
+        format!("{text}reads: {}", format!("{:?}", self.reads).to_lowercase())
+    }
+}
+
 impl fmt::Display for NodeSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut config = self.config.clone();
@@ -75,19 +94,10 @@ impl fmt::Display for NodeSettings {
         let name = &self.name;
         let clients = &self.grpc_listen;
         let raft = &self.raft_listen;
-        let mut text =
-            format!("# The node {name} listens on {clients} for clients, and on {raft} for Raft.\n");
-        config.server.show(&mut text);
-        config.database.show(&mut text);
-        config.cluster.show(&mut text);
-        config.etcd.show(&mut text);
-        config.raft.show(&mut text);
-        config.scheduler.show(&mut text);
-        config.history.show(&mut text);
-        config.backup.show(&mut text);
-        config.security.show(&mut text);
-        config.logging.show(&mut text);
-        config.monitoring.show(&mut text);
-        write!(f, "{text}reads: {}", format!("{:?}", config.reads).to_lowercase())
+        writeln!(
+            f,
+            "# The node {name} listens on {clients} for clients, and on {raft} for Raft."
+        )?;
+        f.write_str(&config.text())
     }
 }

@@ -410,6 +410,7 @@ fn gateway_settings(core: &Core) -> GatewaySettings {
         backup_to: config.backup.to.clone(),
         at_rest: settings.at_rest.clone(),
         backup_key_file: config.backup.key_file.clone(),
+        config_text: settings.to_string(),
         max_file_size: config.cluster.max_file_size,
         block_size: config.scheduler.block_size,
         member_since_ms: core.identity.written_ms().unwrap_or_else(|| core.clock.unix_ms()),

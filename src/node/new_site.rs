@@ -102,8 +102,8 @@ pub(super) fn drop_versions_without(storage: &mut Storage, lacking: &[u64]) -> R
     })
 }
 
-/// Makes the history's age count from the restore. A backup has no settings, so the new site's `history.keep` may be
-/// shorter than the old one until the operator has set it.
+/// Makes the history's age count from the restore. The new site's `history.keep` may be shorter than the old one
+/// until the operator has set it.
 pub(super) fn renew_history(storage: &mut Storage) -> Result<(), StorageError> {
     edit(storage, |txn| {
         let counters = txn.counters()?;

@@ -47,7 +47,7 @@ use minfs_security::{Role, Tls};
 
 use super::new_site;
 use crate::actors::raft_node::peers::{PeerError, find_at};
-use crate::config::{NodeSettings, Peer};
+use crate::config::{Config, FormerSettings, NodeSettings, Peer};
 use crate::domain::state::Counters;
 use crate::domain::tables::ReadTables;
 use crate::encoding::OtherFormat;
@@ -137,6 +137,35 @@ pub(crate) async fn check_encryption(
         ));
     }
     Ok(())
+}
+
+/// Returns the settings of the backed-up site, if the backup has them. An error is a warning for the operator, and must
+/// not keep the files from being restored.
+pub(crate) fn former_settings(
+    place: &BackupLocation,
+    manifest: &Manifest,
+) -> Result<Option<FormerSettings>, String> {
+    let warning =
+        |why: &dyn fmt::Display| format!("warning: the settings in the backup cannot be used: {why}");
+    let text = place.settings_of(manifest).map_err(|error| warning(&error))?;
+    let parsed = text.map(|text| FormerSettings::parse(&text));
+    parsed.transpose().map_err(|error| warning(&error))
+}
+
+/// Returns a message that names the settings of the backed-up site that `config` lacks, or `None` if it lacks none.
+pub(crate) fn settings_note(place: &BackupLocation, manifest: &Manifest, config: &Config) -> Option<String> {
+    let missing = match former_settings(place, manifest) {
+        Ok(Some(former)) => former.missing_in(config),
+        Ok(None) => return Some("The backup holds no settings.".to_owned()),
+        Err(warning) => return Some(warning),
+    };
+    if missing.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "The site of the backup had these settings, and this server does not (`minfs backup settings` prints all):\n  {}",
+        missing.join("\n  ")
+    ))
 }
 
 /// The `refused` argument of [`check_encryption`] for a server whose data directory is not encrypted.
@@ -449,6 +478,9 @@ impl fmt::Display for Restoration {
             "It has {files} files, directories and links as they were at {time} (log entry {log_index}).\n{}\n{OLD_RIGHTS}\n",
             self.standing
         )?;
+        if let Some(note) = settings_note(place, &self.manifest, &self.node.settings.config) {
+            writeln!(f, "{note}\n")?;
+        }
         let keep = self.node.settings.config.history.keep;
         let is_old = (Utc::now() - self.manifest.time)
             .to_std()

@@ -65,6 +65,16 @@ const ENTRIES: [&str; 11] = [
 /// The maximum number of block runs that are inspected to decide whether an empty block directory means missing data.
 const SAMPLE: usize = 10_000;
 
+/// What a new data directory takes over from the site whose backup is restored into it.
+#[derive(Default)]
+pub(super) struct Inherited {
+    /// The site's `secrets.key`. The server's CA is derived from this secret, so machines that trusted the backed-up server
+    /// also trust the restored server.
+    pub secret: Option<Vec<u8>>,
+    /// The sections that are added to the generated `config.yaml`.
+    pub settings: String,
+}
+
 /// A data directory that this process has locked.
 pub(super) struct Directory {
     /// The directory given on the command line, as an absolute path.
@@ -365,13 +375,20 @@ impl Directory {
         self.store_secret(&rand::random::<[u8; SECRET_BYTES]>())
     }
 
-    /// Stores a backup's `secrets.key` in a new directory. The server's CA is derived from this secret, so machines
-    /// that trusted the backed-up server also trust the restored server.
-    pub fn adopt_secret(&self, secret: Option<&[u8]>) -> io::Result<()> {
-        match secret {
-            Some(secret) if !self.has(IDENTITY)? => self.store_secret(secret),
-            Some(_) | None => Ok(()),
+    /// Stores a backup's `secrets.key` and settings in a new directory. Files that the operator has put there stay.
+    pub fn adopt(&self, inherited: &Inherited) -> Result<()> {
+        if self.has(IDENTITY)? {
+            return Ok(());
         }
+        if let Some(secret) = &inherited.secret {
+            self.store_secret(secret)?;
+        }
+        let path = self.path.join(CONFIG);
+        if !inherited.settings.is_empty() && !path.try_exists()? {
+            self.make_secret()?;
+            durable::replace_file(&path, (first_config()? + &inherited.settings).as_bytes())?;
+        }
+        Ok(())
     }
 
     fn store_secret(&self, secret: &[u8]) -> io::Result<()> {

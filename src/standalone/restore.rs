@@ -17,11 +17,13 @@ use minfs_client::Client;
 use minfs_client::files::{Files, TransferOptions};
 use minfs_daemon::disk::durable;
 
-use super::directory::{Directory, RESTORING, SECRET, SECRET_BYTES};
+use super::directory::{Directory, Inherited, RESTORING, SECRET, SECRET_BYTES};
 use super::{Result, say};
 use crate::catalog;
 use crate::config::NodeSettings;
-use crate::node::restore::{OLD_RIGHTS, PLAIN_DISK, Restoration, check_encryption};
+use crate::node::restore::{
+    OLD_RIGHTS, PLAIN_DISK, Restoration, check_encryption, former_settings, settings_note,
+};
 use crate::space::mebibytes;
 
 /// The maximum number of affected files that are listed for each damaged bundle of the backup.
@@ -47,12 +49,12 @@ fn open(arguments: &ServerArguments, from: &str) -> Result<(BackupLocation, Opti
 }
 
 impl Restore {
-    /// Refuses to restore an encrypted site as plaintext, and returns the lost site's `secrets.key` if it is known.
+    /// Refuses to restore an encrypted site as plaintext, and returns what a new directory takes over from that site.
     /// Call this before anything is written to the directories: a directory that is in use can neither become encrypted
     /// nor adopt another secret.
-    pub async fn prepare(arguments: &ServerArguments, dirs: &[PathBuf]) -> Result<Option<Vec<u8>>> {
+    pub async fn prepare(arguments: &ServerArguments, dirs: &[PathBuf]) -> Result<Inherited> {
         let Some(from) = &arguments.restore else {
-            return Ok(None);
+            return Ok(Inherited::default());
         };
         let (place, name) = open(arguments, from)?;
         let manifest = place.choose(name, true).await?.manifest;
@@ -60,8 +62,23 @@ impl Restore {
             check_encryption(&place, &manifest, PLAIN_DISK).await?;
         }
         place.check_key(&manifest)?;
+        // If the settings cannot be used, `make_state` prints the warning.
+        let former = former_settings(&place, &manifest).unwrap_or_default();
+        Ok(Inherited {
+            secret: Restore::secret(arguments, dirs, &place, &manifest)?,
+            settings: former.map(|former| former.portable()).unwrap_or_default(),
+        })
+    }
+
+    /// Returns the lost site's `secrets.key`, from `--secrets-key` or else from the backup.
+    fn secret(
+        arguments: &ServerArguments,
+        dirs: &[PathBuf],
+        place: &BackupLocation,
+        manifest: &Manifest,
+    ) -> Result<Option<Vec<u8>>> {
         let Some(file) = &arguments.secrets_key else {
-            let secret = place.secret_of(&manifest)?;
+            let secret = place.secret_of(manifest)?;
             if secret.is_none() && dirs.len() > 1 {
                 say(
                     "warning: the backup has no secrets.key, so the users need new keys and invitations. If you have a copy of that file, pass it with --secrets-key, or put it on all disks afterwards",
@@ -142,6 +159,9 @@ impl Restore {
     /// Restores the MetaServer's data, unless an earlier attempt has already done so.
     pub async fn make_state(&self, dir: &Directory, settings: &NodeSettings) -> Result<()> {
         if !dir.has_state()? {
+            if let Some(note) = settings_note(&self.place, &self.manifest, &settings.config) {
+                say(&note);
+            }
             Restoration::of(settings.clone(), self.place.clone(), self.manifest.clone())?
                 .run()
                 .await?;

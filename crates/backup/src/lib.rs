@@ -8,7 +8,7 @@
 //! - `objects` reads and writes objects, through `directory` or `s3` (which uses `aws`, `credentials` and `http`).
 //!   Both return a `listing`.
 //! - [`remote`] reads from another S3 server with the same credentials and transport, for `minfs import`.
-//! - `manifest` defines the JSON file that describes a backup.
+//! - `manifest` defines the JSON file that describes a backup. `settings` stores the site's settings in it.
 //! - `state` and [`records`] write and read the metadata.
 //! - `content` copies, verifies, extracts and restores the blocks. Its header explains incremental backups.
 //! - `retention` decides which backups to keep, and `prune` deletes the others.
@@ -36,6 +36,7 @@ pub mod records;
 pub mod remote;
 mod retention;
 mod s3;
+mod settings;
 mod state;
 
 pub use self::aws::{AwsCli, aws_cli};
@@ -48,6 +49,7 @@ pub use self::order::{Chosen, Listed, rival_of};
 pub use self::place::BackupLocation;
 pub use self::prune::{Deleted, Outdated};
 pub use self::retention::Keep;
+pub use self::settings::StoredSettings;
 
 /// The warning that is shown whenever a metadata-only backup is made or listed.
 pub const NO_CONTENT: &str = "a metadata-only backup holds no content of files, only names, attributes and block locations: it cannot bring back a file whose disks are lost";

@@ -9,7 +9,9 @@ use minfs_proto::admin::StateSummary;
 use minfs_proto::cluster::cluster_id::without_epoch;
 use serde::{Deserialize, Serialize};
 
+use crate::cipher::Cipher;
 use crate::records::Summary;
+use crate::settings::StoredSettings;
 
 /// The format of a backup's name. The names sort by time, and are unlikely to collide with the name of a user's
 /// snapshot.
@@ -81,6 +83,9 @@ pub struct Manifest {
     /// The cluster's `secrets.key`, encrypted with the backup's key, in Base64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sealed_secret: Option<String>,
+    /// The settings of the MetaServer that read the state. `None` if its release did not send them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings: Option<StoredSettings>,
     /// Is set if a follower has made the backup, so that steps may follow it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub followed: Option<Followed>,
@@ -121,7 +126,7 @@ pub struct ContentSummary {
 
 impl Manifest {
     /// Creates the manifest for a backup whose metadata has been read completely from a MetaServer.
-    pub(crate) fn new(name: String, state: StateSummary, read: Summary, key_id: Option<String>) -> Manifest {
+    pub(crate) fn new(name: String, state: StateSummary, read: Summary, cipher: &Cipher) -> Manifest {
         let members = state.members.into_iter();
         Manifest {
             time: DateTime::from_timestamp_millis(state.time_ms).unwrap_or_default(),
@@ -142,7 +147,8 @@ impl Manifest {
             content: None,
             followed: None,
             step: None,
-            key_id,
+            key_id: cipher.id(),
+            settings: StoredSettings::new(&state.settings, cipher),
             sealed_secret: (!state.sealed_secret.is_empty())
                 .then(|| BASE64_STANDARD.encode(state.sealed_secret)),
         }

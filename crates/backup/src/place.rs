@@ -387,6 +387,7 @@ pub(crate) mod tests {
             content: None,
             key_id: None,
             sealed_secret: None,
+            settings: None,
         }
     }
 

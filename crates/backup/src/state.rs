@@ -141,7 +141,7 @@ impl BackupLocation {
                 read.hash, summary.node
             )));
         }
-        Ok(Manifest::new(name.to_owned(), summary, read, cipher.id()))
+        Ok(Manifest::new(name.to_owned(), summary, read, &cipher))
     }
 
     /// Uploads the content of `file`. A multipart upload is recorded in the lease, so that it is aborted if this

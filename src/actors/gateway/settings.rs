@@ -44,6 +44,8 @@ pub struct GatewaySettings {
     pub backup_to: Option<String>,
     /// The file with the key that encrypts backups (`backup.key_file`).
     pub backup_key_file: Option<std::path::PathBuf>,
+    /// All settings in effect, as the text of a `config.yaml`. Each backup stores them.
+    pub config_text: String,
     /// How the data directory is encrypted.
     pub at_rest: minfs_daemon::at_rest::AtRest,
     /// The largest file, in bytes.

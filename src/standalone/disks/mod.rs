@@ -46,6 +46,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::directory::Inherited;
 use super::frontends::{Backend, Frontends};
 use super::relay::Targets;
 use super::restore::Restore;
@@ -290,13 +291,13 @@ fn with_advice(path: &Path, why: &str) -> String {
     format!("{why}. If that cannot be mended, mount an empty disk there, and run `minfs replace-disk {path}`")
 }
 
-/// Runs the server on the directories `paths` until `stop` completes. New directories adopt `secret`, the `secrets.key`
-/// of the backup being restored.
+/// Runs the server on the directories `paths` until `stop` completes. New directories adopt what is `inherited`
+/// from the backup being restored.
 pub(super) async fn serve(
     arguments: &ServerArguments,
     startup: Startup,
     paths: Vec<PathBuf>,
-    secret: Option<&[u8]>,
+    inherited: &Inherited,
     is_ready: &AtomicBool,
     stop: oneshot::Receiver<()>,
 ) -> Result<()> {
@@ -305,7 +306,7 @@ pub(super) async fn serve(
         mut home,
         mut settings,
         credentials,
-    } = start::open(&paths, arguments, secret, startup.problems.clone()).await?;
+    } = start::open(&paths, arguments, inherited, startup.problems.clone()).await?;
     // The parent logs to stderr, where `say` already prints, so silence this module to avoid duplicates. Each child
     // logs to its own disk.
     let level = "warn,minfs::standalone=off".to_owned();

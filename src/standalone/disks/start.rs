@@ -21,7 +21,7 @@ use super::{HANGS, HANGS_AFTER, Slot, State, Status, witness};
 use crate::config::NodeSettings;
 use crate::space::can_start_in;
 use crate::standalone::credentials::Credentials;
-use crate::standalone::directory::{CONFIG, CREDENTIALS, Directory, ONE_REPLICA};
+use crate::standalone::directory::{CONFIG, CREDENTIALS, Directory, Inherited, ONE_REPLICA};
 use crate::standalone::{Result, say};
 
 /// How long to wait for the child processes of a killed server to exit and release their locks.
@@ -117,7 +117,7 @@ impl ProbedDirectory {
 pub(super) async fn open(
     paths: &[PathBuf],
     arguments: &ServerArguments,
-    secret: Option<&[u8]>,
+    inherited: &Inherited,
     problems: Problems,
 ) -> Result<OpenedDisks> {
     let encryption = &arguments.encryption;
@@ -133,7 +133,7 @@ pub(super) async fn open(
     let newest = labels.max_by_key(|(label, _)| (label.set.recoveries.len(), label.set.generation));
     let (home, mut label) = match newest {
         Some((label, path)) => open_known(&seen, label, path, environment.is_none(), encryption)?,
-        None => open_first(&seen, environment.is_none(), encryption, secret)?,
+        None => open_first(&seen, environment.is_none(), encryption, inherited)?,
     };
     let read_settings = home.settings(label.set.disk(label.own).map(Disk::peer));
     let (mut settings, warnings) =
@@ -253,7 +253,7 @@ fn open_first(
     seen: &[ProbedDirectory],
     needs_credentials: bool,
     encryption: &at_rest::Arguments,
-    secret: Option<&[u8]>,
+    inherited: &Inherited,
 ) -> Result<(Directory, Label)> {
     if let Some((path, Err(error))) = seen
         .iter()
@@ -274,7 +274,7 @@ fn open_first(
         );
     }
     home.check_parts(needs_credentials)?;
-    home.adopt_secret(secret)?;
+    home.adopt(inherited)?;
     let (settings, _) = home.settings(None)?;
     home.check_owner(&settings)?;
     if settings.config.raft.peers.len() > 1 {

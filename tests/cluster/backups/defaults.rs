@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
-use super::{Operator, text};
+use super::{NO_CLUSTER, Operator, text};
 use crate::single_server::standalone::{Standalone, turn};
 use crate::support::wait::eventually;
 
@@ -79,5 +79,40 @@ async fn a_metadata_only_backup_is_called_so_wherever_it_is_shown() {
         2,
         "cannot be used with",
         &[&create[..], &["--with-content"]].concat(),
+    );
+}
+
+#[test]
+fn a_restore_brings_back_the_settings_but_not_the_schedule() {
+    let _turn = turn();
+    let dir = TempDir::new().unwrap();
+    let (data, place) = data_and_place(&dir);
+    let key = dir.path().join("key");
+    fs::write(&key, "correct horse").unwrap();
+    let scheduled = TempDir::new().unwrap();
+    let scheduled = text(scheduled.path());
+    drop(Standalone::start(&data, &[]));
+    add_settings(
+        &data,
+        &format!("history: {{ keep: 23h }}\nbackup: {{ to: {scheduled} }}\n"),
+    );
+    let server = Standalone::start(&data, &[]);
+    let create = ["backup", "create", "--key-file", text(&key), &place];
+    assert_eq!(
+        Operator::of(&server.server).json(0, &create)["has_settings"],
+        true
+    );
+    drop(server);
+    fs::remove_dir_all(&data).unwrap();
+
+    let nobody = Operator::of(NO_CLUSTER);
+    nobody.says(11, "is encrypted", &["backup", "settings", &place]);
+    let all = nobody.ends(0, &["backup", "settings", "--key-file", text(&key), &place]);
+    assert!(all.contains("keep: 23h") && all.contains(scheduled), "{all}");
+    let _server = Standalone::start(&data, &["--restore", &place, "--key-file", text(&key)]);
+    let config = fs::read_to_string(data.join("config.yaml")).unwrap();
+    assert!(
+        config.ends_with("history:\n  keep: 23h\n") && !config.contains(scheduled),
+        "{config}"
     );
 }

@@ -107,6 +107,7 @@ pub(super) fn stream_whole(
     key_id: String,
     with_content: bool,
 ) -> BoxStream<ReadStateResponse> {
+    summary.settings.clone_from(&backend.settings.config_text);
     let backup = summary.snapshot.clone();
     log::info!(
         "reading the state at log entry {} for {backup}",

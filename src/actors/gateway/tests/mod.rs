@@ -530,6 +530,7 @@ fn settings(name: &str, addr: SocketAddr) -> GatewaySettings {
         backup_to: None,
         at_rest: Default::default(),
         backup_key_file: None,
+        config_text: String::new(),
         max_file_size: LARGEST,
         block_size: BLOCK,
         member_since_ms: 0,

@@ -71,6 +71,11 @@ pub(crate) enum BackupCommand {
         /// The backup, as LOCATION/NAME. A location alone selects its newest backup [default: backup.to of the cluster]
         backup: Option<String>,
     },
+    /// Print the settings of the backed-up site as a config.yaml; works without a cluster
+    Settings {
+        /// The backup, as LOCATION/NAME. A location alone selects its newest backup [default: backup.to of the cluster]
+        backup: Option<String>,
+    },
     /// Copy a file or directory out of a backup that includes content; works without a cluster
     Extract {
         /// Extract the files as they were in this snapshot

@@ -113,6 +113,7 @@ impl Backups<'_> {
                 self.verify(out, backup, read_data_subset.or(read_data.then_some(1.0)))
                     .await
             }
+            BackupCommand::Settings { backup } => self.settings(out, backup).await,
             BackupCommand::Extract {
                 at,
                 snapshot,
@@ -195,6 +196,7 @@ impl Backups<'_> {
             .with_later_steps(&manifest, &Vec::from_iter(&others))
             .await?;
         damage.map_or(Ok(()), Err)?;
+        place.settings_of(&manifest)?;
         if manifest.content.is_none() {
             place.verify(&manifest).await?;
             return Ok(outcome(
@@ -240,6 +242,24 @@ impl Backups<'_> {
             json!({"read_bytes": report.bytes}),
             &report.damage,
         ))
+    }
+
+    async fn settings(&self, out: &mut Output, backup: Option<String>) -> Result<Exit, Failure> {
+        let (place, name) = self.open(backup).await?;
+        let manifest = place.find(name, false).await?;
+        let Manifest { name, version, .. } = &manifest;
+        let Some(settings) = place.settings_of(&manifest)? else {
+            let why = format!(
+                "{place}/{name} holds no settings, because its MetaServer (version {version}) sent none"
+            );
+            return Err(Error::NotFound(why).into());
+        };
+        if out.json() {
+            out.document(&json!({"name": name, "settings": settings}));
+        } else {
+            settings.lines().for_each(|line| out.line(printable(line)));
+        }
+        Ok(Exit::Ok)
     }
 
     async fn extract(

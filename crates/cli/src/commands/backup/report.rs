@@ -6,15 +6,17 @@ use serde_json::{Value, json};
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::terminal::output::{Output, amount, counted, human, printable};
 
-/// Converts a manifest to its `--json` form, which omits the sealed secret.
+/// Converts a manifest to its `--json` form, which omits the sealed secret and the settings.
 fn document(manifest: &Manifest) -> Value {
     let mut document = json!(manifest);
     document["has_content"] = manifest.content.is_some().into();
     document["metadata_only"] = manifest.content.is_none().into();
     document["encrypted"] = manifest.key_id.is_some().into();
-    document
-        .as_object_mut()
-        .map(|fields| fields.remove("sealed_secret"));
+    document["has_settings"] = manifest.settings.is_some().into();
+    if let Some(fields) = document.as_object_mut() {
+        fields.remove("sealed_secret");
+        fields.remove("settings");
+    }
     document
 }
 
