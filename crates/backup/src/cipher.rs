@@ -97,17 +97,14 @@ impl Key {
         derived.get_or_insert_with(derive).1.clone()
     }
 
-    /// Encrypts the content of `secrets.key` for a backup of `cluster`. `key_id` identifies the key with which that
-    /// backup is encrypted.
-    ///
-    /// # Errors
-    /// Fails with [`Error::Key`] if this key does not match `key_id`.
-    pub fn seal_secret(&self, cluster: &str, key_id: &str, secret: &[u8]) -> Result<Vec<u8>> {
+    /// Encrypts the content of `secrets.key` for a backup of `cluster`. Returns `None` if this is not the key `key_id`, with
+    /// which that backup is encrypted.
+    pub fn seal_secret(&self, cluster: &str, key_id: &str, secret: &[u8]) -> Option<Vec<u8>> {
         let cipher = self.cipher(cluster);
-        if cipher.id().as_deref() != Some(key_id) {
-            return Err(Error::Key(format!("it is not encrypted with the key in {self}")));
+        if cipher.id()? != key_id {
+            return None;
         }
-        Ok(cipher.seal(SECRET, vec![Bytes::copy_from_slice(secret)]).concat())
+        cipher.seal_secret(secret)
     }
 }
 
@@ -167,7 +164,13 @@ impl Cipher {
         cipher::open(key, name.as_bytes(), SIZE, &sealed).map(Bytes::from)
     }
 
-    /// Decrypts the Base64-encoded result of [`Key::seal_secret`].
+    /// Encrypts the content of `secrets.key`. Returns `None` if there is no key, so that no backup stores it as it is.
+    pub fn seal_secret(&self, secret: &[u8]) -> Option<Vec<u8>> {
+        self.0?;
+        Some(self.seal(SECRET, vec![Bytes::copy_from_slice(secret)]).concat())
+    }
+
+    /// Decrypts the Base64-encoded result of [`Cipher::seal_secret`].
     pub fn open_secret(&self, sealed: &str) -> Option<Vec<u8>> {
         Some(
             self.open(SECRET, BASE64_STANDARD.decode(sealed).ok()?.into())?

@@ -128,6 +128,11 @@ impl Manifest {
     /// Creates the manifest for a backup whose metadata has been read completely from a MetaServer.
     pub(crate) fn new(name: String, state: StateSummary, read: Summary, cipher: &Cipher) -> Manifest {
         let members = state.members.into_iter();
+        let sealed_secret = if state.secret.is_empty() {
+            Some(state.sealed_secret).filter(|sealed| !sealed.is_empty())
+        } else {
+            cipher.seal_secret(&state.secret)
+        };
         Manifest {
             time: DateTime::from_timestamp_millis(state.time_ms).unwrap_or_default(),
             name,
@@ -149,8 +154,7 @@ impl Manifest {
             step: None,
             key_id: cipher.id(),
             settings: StoredSettings::new(&state.settings, cipher),
-            sealed_secret: (!state.sealed_secret.is_empty())
-                .then(|| BASE64_STANDARD.encode(state.sealed_secret)),
+            sealed_secret: sealed_secret.map(|sealed| BASE64_STANDARD.encode(sealed)),
         }
     }
 

@@ -2,8 +2,8 @@
 //!
 //! MetaServers need the actual secrets of users' access keys, not just hashes, to verify tokens and S3 signatures. The
 //! state, its backups and its snapshots store these secrets encrypted. The encryption key is derived from the file
-//! `secrets.key` in `security.dir`, which is the same on all MetaServers, and is not part of the state. Only a backup
-//! that is encrypted with `backup.key_file` includes that file.
+//! `secrets.key` in `security.dir`, which is the same on all MetaServers, and is not part of the state. Only an encrypted
+//! backup includes that file.
 
 use std::fs;
 use std::io;

@@ -116,3 +116,46 @@ fn a_restore_brings_back_the_settings_but_not_the_schedule() {
         "{config}"
     );
 }
+
+/// Returns an operator who acts as `user` with a new token, which is stored in `file`.
+fn with_new_token(operator: &Operator, user: &str, file: &Path) -> Operator {
+    operator.ends(0, &["user", "token", user, "--to", text(file)]);
+    operator.clone().with("MINFS_TOKEN_FILE", file)
+}
+
+#[tokio::test]
+async fn an_encrypted_backup_holds_the_secret_unless_its_user_may_only_back_up() {
+    let _turn = turn();
+    let dir = TempDir::new().unwrap();
+    let (data, place) = data_and_place(&dir);
+    let [key, token] = ["key", "token"].map(|name| dir.path().join(name));
+    fs::write(&key, "correct horse").unwrap();
+    let server = Standalone::start(&data, &[]);
+    let operator = Operator::of(&server.server);
+    operator.ends(0, &["user", "add", "far"]);
+    operator.ends(0, &["user", "grant", "far", "backup", "/"]);
+    let far = with_new_token(&operator, "far", &token);
+
+    let vault = TempDir::new().unwrap();
+    let vault = text(vault.path());
+    let follow = ["backup", "follow", "--key-file", text(&key), vault];
+    let mut follower = tokio::process::Command::from(far.command(&follow));
+    let mut follower = follower.kill_on_drop(true).spawn().unwrap();
+    eventually("the follower has a copy", async || {
+        !operator.list(vault).is_empty()
+    })
+    .await;
+    follower.kill().await.unwrap();
+    let followed = operator.json(0, &["backup", "list", vault]);
+    assert_eq!(followed["backups"][0]["has_secrets_key"], false);
+
+    let plain = TempDir::new().unwrap();
+    let plain = operator.json(0, &["backup", "create", text(plain.path())]);
+    assert_eq!(plain["has_secrets_key"], false);
+    operator.ends(0, &["backup", "create", "--key-file", text(&key), &place]);
+    drop(server);
+    let secret = fs::read(data.join("security/secrets.key")).unwrap();
+    fs::remove_dir_all(&data).unwrap();
+    let _server = Standalone::start(&data, &["--restore", &place, "--key-file", text(&key)]);
+    assert_eq!(fs::read(data.join("security/secrets.key")).unwrap(), secret);
+}

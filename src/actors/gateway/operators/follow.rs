@@ -110,7 +110,7 @@ pub(super) async fn follow_state(
     .await?;
     summary.whole_hash = summary.hash.clone();
     let Some(before) = before else {
-        return Ok(stream_whole(backend, view, summary, request.key_id, true));
+        return stream_whole(backend, call, view, summary, request.key_id, true);
     };
     let excerpt = state
         .journal()

@@ -3,6 +3,7 @@
 //! The handler creates a snapshot, and sends the state as it was immediately after that snapshot's log entry. So the
 //! snapshot protects exactly the blocks that the files in the sent state use.
 
+use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
@@ -15,9 +16,10 @@ use minfs_proto::cluster::state_hash::Record;
 use minfs_proto::ids::InodeId;
 use minfs_security::Secrets;
 use minfs_state::background;
+use minfs_state::domain::access::rights::Access;
 use minfs_state::domain::blocks::checksums::ChecksumReader;
 use minfs_state::domain::command::{ClientOp, Outcome, Refusal};
-use minfs_state::domain::state::{Stamp, UsedRun, WriteState};
+use minfs_state::domain::state::{Right, Stamp, UsedRun, WriteState};
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::storage::tables::{DeliveredContents, StateView, stored_run};
 use minfs_state::storage::{Progress, StorageError};
@@ -67,7 +69,7 @@ pub(super) async fn read_state(
     };
     backend.recaller.ask_mounts_to_flush(call).await?;
     let (view, summary) = capture(backend, call, name).await?;
-    Ok(stream_whole(backend, view, summary, key_id, with_content))
+    stream_whole(backend, call, view, summary, key_id, with_content)
 }
 
 /// Creates the snapshot `name` without recalling a lease, and returns the state as it was at that snapshot.
@@ -102,11 +104,12 @@ pub(super) async fn capture(
 /// Streams all records of `view`.
 pub(super) fn stream_whole(
     backend: &Backend,
+    call: &Call,
     view: StateView<'static>,
     mut summary: StateSummary,
     key_id: String,
     with_content: bool,
-) -> BoxStream<ReadStateResponse> {
+) -> Result<BoxStream<ReadStateResponse>, Failure> {
     summary.settings.clone_from(&backend.settings.config_text);
     let backup = summary.snapshot.clone();
     log::info!(
@@ -119,22 +122,35 @@ pub(super) fn stream_whole(
         .secrets
         .clone()
         .filter(|_| !key_id.is_empty());
-    let secret = secret.zip(backend.settings.backup_key_file.clone());
+    let key_file = backend.settings.backup_key_file.clone();
+    let access = Access::of(&view, &call.requester.subject, backend.clock.unix_ms())?;
+    let is_administrator = access.is_ok_and(|access| access.check_path(Right::Administer, "/").is_ok());
     let state = backend.scanner.state.clone();
-    stream_of(backend, move |client| {
+    Ok(stream_of(backend, move |client| {
         // Load a small state into the page cache first. The client receives the first message (the summary) only
         // afterwards.
         if state.bytes_on_disk() <= PRELOADED_BYTES {
             state.preload();
         }
-        if let Some((secrets, key_file)) = secret {
-            let sealed = Key::read(&key_file)
-                .and_then(|key| key.seal_secret(&summary.cluster_id, &key_id, secrets.file()));
-            let sealed = sealed.inspect_err(|error| log::warn!("{backup} lacks {}: {error}", Secrets::FILE));
-            summary.sealed_secret = sealed.unwrap_or_default();
+        if let Some(secrets) = secret {
+            match key_file.and_then(|file| seal_secret(&secrets, &file, &summary.cluster_id, &key_id)) {
+                Some(sealed) => summary.sealed_secret = sealed,
+                None if is_administrator => summary.secret = secrets.file().to_vec(),
+                // With the secret, a user who may only back up could decrypt the keys of the administrators.
+                None => log::info!(
+                    "{backup} lacks {}, because its user is no administrator, and its key is not backup.key_file",
+                    Secrets::FILE
+                ),
+            }
         }
         send_state(&view, summary, with_content, client)
-    })
+    }))
+}
+
+/// Encrypts `secrets.key` with the key in `key_file`. Returns `None` unless that is the key `key_id` of the backup.
+fn seal_secret(secrets: &Secrets, key_file: &Path, cluster: &str, key_id: &str) -> Option<Vec<u8>> {
+    let key = Key::read(key_file).inspect_err(|error| log::warn!("{error} (backup.key_file)"));
+    key.ok()?.seal_secret(cluster, key_id, secrets.file())
 }
 
 /// Runs `produce` on a thread with low priority, and streams what it sends.

@@ -167,7 +167,14 @@ impl Backups<'_> {
         let exit = outcome(out, &manifest, &lines, json!({}), &damage);
         let users = self.client.users().await.unwrap_or_default();
         if manifest.sealed_secret.is_none() && users.iter().any(|user| !user.keys.is_empty()) {
-            out.note("after a restore, the keys of users need the cluster's secrets.key: keep a copy, or encrypt with backup.key_file");
+            let remedy = if manifest.key_id.is_some() {
+                "upgrade the MetaServers"
+            } else {
+                "encrypt the backup with --key-file"
+            };
+            out.note(format!(
+                "after a restore, the keys of users need the cluster's secrets.key: keep a copy, or {remedy}"
+            ));
         }
         // Fail only for unreadable files. Blocks that are missing because a user deleted their file permanently are not
         // an error.

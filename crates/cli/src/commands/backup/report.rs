@@ -12,6 +12,7 @@ fn document(manifest: &Manifest) -> Value {
     document["has_content"] = manifest.content.is_some().into();
     document["metadata_only"] = manifest.content.is_none().into();
     document["encrypted"] = manifest.key_id.is_some().into();
+    document["has_secrets_key"] = manifest.sealed_secret.is_some().into();
     document["has_settings"] = manifest.settings.is_some().into();
     if let Some(fields) = document.as_object_mut() {
         fields.remove("sealed_secret");
