@@ -47,6 +47,7 @@ use minfs_state::background;
 
 mod actors;
 mod core;
+pub(crate) mod deleted_keys;
 mod encryption;
 mod former_keys;
 mod new_site;

@@ -70,6 +70,7 @@ pub fn main() -> ExitCode {
             key_file,
             keep_dataservers,
             without_encryption,
+            with_deleted_keys,
             backup,
         }) => match settings_for("restore", opened(node)) {
             Some(settings) => {
@@ -77,6 +78,7 @@ pub fn main() -> ExitCode {
                     key_file,
                     keeps_data_servers: keep_dataservers,
                     without_encryption,
+                    with_deleted_keys,
                 };
                 (
                     "restore",

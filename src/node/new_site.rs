@@ -13,7 +13,9 @@ use minfs_backup::records::Records;
 use minfs_daemon::disk::durable;
 use minfs_security::Secrets;
 
+use super::deleted_keys::DeletedKeys;
 use crate::actors::gateway::owner_of;
+use crate::domain::access::indexes::remove_key;
 use crate::domain::history::thinning::drop_lost_versions;
 use crate::domain::state::{DataServer, ServerMode, ServerStatus, Stamp};
 use crate::domain::tables::{ReadTables, Tables};
@@ -123,6 +125,16 @@ pub(super) fn end_rule_of_encryption(storage: &mut Storage) -> io::Result<bool> 
         edit(storage, |txn| txn.put_counters(counters))?;
     }
     Ok(was_required)
+}
+
+/// Removes the keys that were deleted after the backup.
+pub(super) fn remove_keys(storage: &mut Storage, deleted: &DeletedKeys) -> Result<(), StorageError> {
+    edit(storage, |txn| {
+        deleted
+            .keys
+            .iter()
+            .try_for_each(|key| remove_key(txn, &key.user, &key.id))
+    })
 }
 
 /// Makes the users' access keys usable at the new site. `former` is the backup's `secrets.key`. If the directory

@@ -8,7 +8,7 @@
 //!    MetaServer with data still answers, or if encrypted data would become plaintext. The operator then confirms.
 //! 2. [`Restoration::run`] loads the records into a new database in the subdirectory `restoring`, and `new_site` adapts
 //!    them. If the backup includes content, the old DataServers are by default marked as lost, and files get the new
-//!    default replication factor.
+//!    default replication factor. Keys that newer backups know as deleted are removed (`deleted_keys`).
 //! 3. It builds a Raft snapshot, which verifies the loaded state, and begins a new epoch ([`crate::raft::epoch`]) with
 //!    this node as the only voter. In a new epoch, block and inode numbers jump far ahead, and old members are refused.
 //! 4. It moves the finished data into place. Other MetaServers then join with empty directories.
@@ -45,6 +45,7 @@ use minfs_daemon::disk::durable::{self, DirectoryLock};
 use minfs_daemon::disk::free_space::FreeSpace;
 use minfs_security::{Role, Tls};
 
+use super::deleted_keys::DeletedKeys;
 use super::new_site;
 use crate::actors::raft_node::peers::{PeerError, find_at};
 use crate::config::{Config, FormerSettings, NodeSettings, Peer};
@@ -64,10 +65,6 @@ use crate::space::mebibytes;
 use crate::storage::tables::{AskedEncryption, asked_encryption};
 use crate::storage::{Storage, StorageOptions};
 
-/// Every restore prints this warning, because a backup does not record the deletions and revocations that follow it.
-pub(crate) const OLD_RIGHTS: &str = "The users, keys, invitations and rights of that time will be valid again. \
-                                     Repeat each later deletion or revocation.";
-
 /// How long another MetaServer may take to answer.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -84,6 +81,7 @@ pub struct Restoration {
     cluster: ClusterId,
     /// Whether the DataServers that the backup lists are treated as lost.
     is_new_site: bool,
+    deleted_keys: DeletedKeys,
 }
 
 /// How a backup is restored.
@@ -95,6 +93,8 @@ pub struct RestoreOptions {
     pub keeps_data_servers: bool,
     /// Whether the backup of an encrypted site may be restored without encryption at rest.
     pub without_encryption: bool,
+    /// Whether the keys that newer backups know as deleted are restored, too.
+    pub with_deleted_keys: bool,
 }
 
 /// Fails if this program lacks the key of a backup, or does not know its format.
@@ -210,7 +210,10 @@ impl Restoration {
                 .map_or(PLAIN_DISK, |_| (AskedEncryption::Rule, &why));
             check_encryption(&place, &chosen.manifest, refused).await?;
         }
-        let mut restoration = Restoration::of(settings, place, chosen.manifest)?;
+        let mut restoration = Restoration::of(settings, place, chosen.manifest, DeletedKeys::default())?;
+        if !options.with_deleted_keys {
+            restoration.deleted_keys = DeletedKeys::since(&restoration.place, &restoration.manifest).await?;
+        }
         restoration.standing = standing;
         restoration.is_new_site &= !options.keeps_data_servers;
         let members = restoration
@@ -236,6 +239,7 @@ impl Restoration {
         settings: NodeSettings,
         place: BackupLocation,
         manifest: Manifest,
+        deleted_keys: DeletedKeys,
     ) -> io::Result<Restoration> {
         check_readable(&place, &manifest)?;
         let name = &manifest.name;
@@ -261,6 +265,7 @@ impl Restoration {
             place,
             manifest,
             standing: String::new(),
+            deleted_keys,
             cluster,
         })
     }
@@ -306,6 +311,7 @@ impl Restoration {
             };
             self.place.read(&self.manifest, put).await?;
             new_site::renew_history(storage)?;
+            new_site::remove_keys(storage, &self.deleted_keys)?;
             if self.manifest.content.is_some() {
                 new_site::leave_behind(storage, self.is_new_site)?;
             }
@@ -475,8 +481,8 @@ impl fmt::Display for Restoration {
         writeln!(f, "{place}/{name} of cluster {cluster}")?;
         writeln!(
             f,
-            "It has {files} files, directories and links as they were at {time} (log entry {log_index}).\n{}\n{OLD_RIGHTS}\n",
-            self.standing
+            "It has {files} files, directories and links as they were at {time} (log entry {log_index}).\n{}\n{}\n",
+            self.standing, self.deleted_keys
         )?;
         if let Some(note) = settings_note(place, &self.manifest, &self.node.settings.config) {
             writeln!(f, "{note}\n")?;

@@ -21,9 +21,8 @@ use super::directory::{Directory, Inherited, RESTORING, SECRET, SECRET_BYTES};
 use super::{Result, say};
 use crate::catalog;
 use crate::config::NodeSettings;
-use crate::node::restore::{
-    OLD_RIGHTS, PLAIN_DISK, Restoration, check_encryption, former_settings, settings_note,
-};
+use crate::node::deleted_keys::DeletedKeys;
+use crate::node::restore::{PLAIN_DISK, Restoration, check_encryption, former_settings, settings_note};
 use crate::space::mebibytes;
 
 /// The maximum number of affected files that are listed for each damaged bundle of the backup.
@@ -36,6 +35,7 @@ const LONG: u64 = 1 << 30;
 pub(super) struct Restore {
     place: BackupLocation,
     manifest: Manifest,
+    deleted_keys: DeletedKeys,
 }
 
 fn open(arguments: &ServerArguments, from: &str) -> Result<(BackupLocation, Option<String>)> {
@@ -144,6 +144,12 @@ impl Restore {
             return Err(unfinished(begun).into());
         }
         place.check_key(&manifest)?;
+        // A restore that has begun has its metadata already.
+        let deleted_keys = if arguments.with_deleted_keys || begun.is_some() {
+            DeletedKeys::default()
+        } else {
+            DeletedKeys::since(&place, &manifest).await?
+        };
         durable::replace_file(&marker, format!("{place}/{}\n", manifest.name).as_bytes())?;
         let Manifest {
             name, files, time, ..
@@ -152,8 +158,14 @@ impl Restore {
         say(&format!(
             "restoring {name}: {files} files, directories and links as they were at {time}. {standing}"
         ));
-        say(OLD_RIGHTS);
-        Ok(Some(Restore { place, manifest }))
+        if begun.is_none() {
+            say(&deleted_keys.to_string());
+        }
+        Ok(Some(Restore {
+            place,
+            manifest,
+            deleted_keys,
+        }))
     }
 
     /// Restores the MetaServer's data, unless an earlier attempt has already done so.
@@ -162,9 +174,14 @@ impl Restore {
             if let Some(note) = settings_note(&self.place, &self.manifest, &settings.config) {
                 say(&note);
             }
-            Restoration::of(settings.clone(), self.place.clone(), self.manifest.clone())?
-                .run()
-                .await?;
+            Restoration::of(
+                settings.clone(),
+                self.place.clone(),
+                self.manifest.clone(),
+                self.deleted_keys.clone(),
+            )?
+            .run()
+            .await?;
         }
         Ok(())
     }

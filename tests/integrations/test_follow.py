@@ -146,7 +146,11 @@ class Steps(Case):
         self.assertFalse(any(b"secret name" in path.read_bytes() for path in far.steps()))
         self.assertNotIn("work", far.read("/", "--key-file", key_file))
         self.assertEqual(far.read("/work", "--key-file", key_file, "--at", moment), files)
-        restored = self.site("--restore", far.vault, "--key-file", key_file, "--at", moment)
+        restore = ["--restore", far.vault, "--key-file", key_file, "--at", moment]
+        without_anna = self.site(*restore)
+        self.assertEqual(sites.code_of(sites.client("s3", without_anna.endpoint, annas_key).list_buckets), "InvalidAccessKeyId")
+        without_anna.kill()
+        restored = self.site(*restore, "--with-deleted-keys")
         self.assertEqual(restored.tree("/work"), files)
         self.assertEqual(restored.s3.list_object_versions(Bucket="locked")["Versions"], versions)
         self.assertEqual(sites.client("s3", restored.endpoint, annas_key).get_object(**named, VersionId=second)["Body"].read(), b"2" * MIB)

@@ -5,6 +5,7 @@
 //! describes the objects stored there.
 //!
 //! - `place` finds the backups in a location. `order` lists them by age, and chooses the one to restore.
+//!   `sequels` finds what was stored after that one.
 //! - `objects` reads and writes objects, through `directory` or `s3` (which uses `aws`, `credentials` and `http`).
 //!   Both return a `listing`.
 //! - [`remote`] reads from another S3 server with the same credentials and transport, for `minfs import`.
@@ -36,6 +37,7 @@ pub mod records;
 pub mod remote;
 mod retention;
 mod s3;
+mod sequels;
 mod settings;
 mod state;
 
@@ -49,6 +51,7 @@ pub use self::order::{Chosen, Listed, rival_of};
 pub use self::place::BackupLocation;
 pub use self::prune::{Deleted, Outdated};
 pub use self::retention::Keep;
+pub use self::sequels::Sequel;
 pub use self::settings::StoredSettings;
 
 /// The warning that is shown whenever a metadata-only backup is made or listed.

@@ -159,3 +159,44 @@ async fn an_encrypted_backup_holds_the_secret_unless_its_user_may_only_back_up()
     let _server = Standalone::start(&data, &["--restore", &place, "--key-file", text(&key)]);
     assert_eq!(fs::read(data.join("security/secrets.key")).unwrap(), secret);
 }
+
+#[test]
+fn an_older_backup_brings_back_no_key_that_a_newer_one_knows_as_deleted() {
+    let _turn = turn();
+    let dir = TempDir::new().unwrap();
+    let (data, place) = data_and_place(&dir);
+    let key = dir.path().join("key");
+    fs::write(&key, "correct horse").unwrap();
+    let server = Standalone::start(&data, &[]);
+    let operator = Operator::of(&server.server).with("MINFS_BACKUP_KEY_FILE", &key);
+    let users = ["anna", "bert", "clara"];
+    for user in users {
+        operator.ends(0, &["user", "add", user]);
+        operator.ends(0, &["user", "grant", user, "read", "/"]);
+        with_new_token(&operator, user, &dir.path().join(user));
+    }
+    let (older, _) = operator.back_up(&place);
+    operator.ends(0, &["user", "delete", "anna"]);
+    operator.back_up(&place);
+    drop(server);
+
+    let restore = |name: &str, more: &[&str]| {
+        let options = [&["--restore", &older, "--key-file", text(&key)], more].concat();
+        Standalone::start(&dir.path().join(name), &options)
+    };
+    let admitted = |server: &Standalone| {
+        users.map(|user| {
+            let user = Operator::of(&server.server).with("MINFS_TOKEN_FILE", &dir.path().join(user));
+            user.command(&["ls", "/"]).output().unwrap().status.success()
+        })
+    };
+    let server = restore("first", &[]);
+    assert_eq!(admitted(&server), [false, true, true]);
+    // The restored site deletes another key before its first backup.
+    let operator = Operator::of(&server.server).with("MINFS_BACKUP_KEY_FILE", &key);
+    operator.ends(0, &["user", "delete", "bert"]);
+    operator.back_up(&place);
+    drop(server);
+    assert_eq!(admitted(&restore("second", &[])), [false, false, true]);
+    assert_eq!(admitted(&restore("third", &["--with-deleted-keys"])), [true; 3]);
+}

@@ -64,6 +64,19 @@ pub(super) fn replace_user<T: Tables>(
     }
 }
 
+/// Removes the key `id` of the user `name`, if it exists. A restore calls this before the cluster starts.
+///
+/// # Errors
+/// Fails if the tables cannot be read or written.
+pub fn remove_key<T: Tables>(tables: &mut T, name: &str, id: &str) -> Result<(), T::Error> {
+    let Some(old) = tables.user(name)? else {
+        return Ok(());
+    };
+    let mut new = old.clone();
+    new.keys.retain(|key| key.id != id);
+    replace_user(tables, name, Some(&old), Some(&new))
+}
+
 fn update<T: Tables>(
     tables: &mut T,
     name: &str,

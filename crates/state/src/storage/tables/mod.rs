@@ -87,7 +87,9 @@ pub use hashed_txn::HASHES_KEPT;
 pub use hashed_txn::HASHING_IS_OFF;
 use hashed_txn::{HashTable, Table};
 pub(super) use records::put_records;
-pub use records::{AskedEncryption, DeliveredContents, asked_encryption, stored_run, with_replication};
+pub use records::{
+    AskedEncryption, DeliveredContents, asked_encryption, stored_run, stored_user, with_replication,
+};
 pub use view::StateView;
 pub use write::StateTxn;
 

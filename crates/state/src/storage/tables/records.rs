@@ -12,8 +12,8 @@ use minfs_proto::cluster::state_hash::{CONTENTS, REMOVED, Record, StateHash, rec
 use minfs_proto::ids::{BlockId, ServerId};
 
 use super::hashed_txn::{HashedTxn, Table};
-use super::{COUNTERS, Layout, StateView, decode_counters};
-use crate::domain::state::{Storage, UsedRun};
+use super::{COUNTERS, Layout, StateView, USERS, decode_counters};
+use crate::domain::state::{Storage, UsedRun, User};
 use crate::domain::tables::ReadTables;
 use crate::storage::journal::Excerpt;
 use crate::storage::{StorageError, codec};
@@ -234,6 +234,16 @@ pub fn stored_run((table, key, value): Record<'_>) -> Result<Option<UsedRun>, St
         .then(|| codec::decode_run(key, value))
         .transpose()?;
     Ok(used.filter(|used| used.storage().is_stored()))
+}
+
+/// Returns the user that the record describes, or `None` for any other record.
+///
+/// # Errors
+/// The record cannot be decoded.
+pub fn stored_user((table, key, value): Record<'_>) -> Result<Option<User>, StorageError> {
+    let name = key.strip_prefix(USERS.as_bytes()).filter(|_| table == META);
+    name.map(|name| codec::decode_user(&String::from_utf8_lossy(name), value))
+        .transpose()
 }
 
 /// Evidence in the state that the operator wants encryption at rest. The variants are ordered from weaker to stricter.
