@@ -11,7 +11,7 @@ use super::{Config, ConfigError};
 const PORTABLE: [&str; 2] = ["scheduler", "history"];
 
 /// The settings that describe the servers and disks of one site. Another site is expected to have other values.
-const LOCAL: [&str; 10] = [
+const LOCAL: [&str; 11] = [
     "server.grpc_port",
     "database.dir",
     "database.min_free_space",
@@ -19,6 +19,7 @@ const LOCAL: [&str; 10] = [
     "cluster.min_write_replicas",
     "etcd.endpoints",
     "raft.peers",
+    "raft.bootstrap_wait",
     "security.dir",
     "logging.file",
     "monitoring.port",
