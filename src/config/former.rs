@@ -105,10 +105,11 @@ mod tests {
                 .config
         };
         let old = parse(
-            "history: { keep: 12h }\nscheduler: { block_size: 8MiB }\ndatabase: { dir: /old }\nbackup: { to: 's3://b/p' }\n\
+            "history: { keep: 90d }\nscheduler: { block_size: 8MiB }\ndatabase: { dir: /old }\nbackup: { to: 's3://b/p' }\n\
              security: { open_to_all: true }",
         );
         let former = FormerSettings::parse(&old.text()).unwrap();
+        assert!(former.portable().ends_with("history:\n  keep: 90days\n"));
         let new = parse(&former.portable());
         assert_eq!((&new.history, &new.scheduler), (&old.history, &old.scheduler));
         assert_eq!(

@@ -31,11 +31,20 @@ macro_rules! shown {
 shown! {
     bool, u16, u32, u64, usize, f64, String, Option<String> => |it| it;
     Mode, IpNet => |it| it.to_string();
-    Duration => |it| humantime::format_duration(*it).to_string();
+    Duration => |it| duration(*it);
     PathBuf => |it| it.to_string_lossy();
     Option<PathBuf> => |it| it.as_ref().map(Shown::shown);
     Option<u16>, Option<usize> => |it| it.map_or(json!("auto"), Value::from);
     Peer => |it| json!({"id": it.id, "raft_addr": it.raft_addr, "grpc_addr": it.grpc_addr});
+}
+
+/// Writes whole days as days. In humantime's months of 30.44 days, 90 days would be `2months 29days 2h 52m 48s`.
+fn duration(duration: Duration) -> String {
+    let days = duration.as_secs() / (24 * 3600);
+    if days > 1 && duration == Duration::from_hours(24 * days) {
+        return format!("{days}days");
+    }
+    humantime::format_duration(duration).to_string()
 }
 
 impl<T: Shown> Shown for Vec<T> {
