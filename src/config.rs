@@ -10,6 +10,7 @@
 //! Invariant: every value of a [`Config`] from here is valid; callers need no checks.
 
 pub mod arguments;
+mod former;
 mod node;
 mod paths;
 mod read;
@@ -29,6 +30,7 @@ use minfs_security::Mode;
 
 use crate::domain::command::MAX_REPLICAS;
 
+pub(crate) use former::FormerSettings;
 pub use minfs_actors::raft_node::settings::{Peer, ReadMode};
 pub use node::{NodeSettings, Overrides};
 pub(crate) use paths::{CONFIG_DIR, STANDALONE_TITLE};
@@ -223,7 +225,7 @@ section! {
         /// `keep_monthly`: the number of months for which the newest backup of each month is kept.
         keep_monthly: usize = 0, number(0..=100_000);
         /// `with_content`: whether backups include the content of files in addition to the metadata.
-        with_content: bool = false, boolean;
+        with_content: bool = true, boolean;
         /// `bwlimit`: the maximum bytes of content that a backup copies per second. 0 means no limit.
         bwlimit: Bytes = 0, rate;
         /// `key_file`: the file with the key that encrypts backups. If the setting is empty, null or missing, backups

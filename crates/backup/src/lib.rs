@@ -1,14 +1,15 @@
-//! Backups of a cluster: the metadata of all files at one moment, and optionally their content.
+//! Backups of a cluster: the metadata of all files at one moment, and their content unless the operator leaves it out.
 //!
 //! `minfs backup`, the backup schedule of the MetaServers, and the restore commands use this crate. Begin with
 //! [`BackupLocation`], the *backup location*: a directory, or a prefix in an S3 bucket. `docs/reference/backup-format.md`
 //! describes the objects stored there.
 //!
 //! - `place` finds the backups in a location. `order` lists them by age, and chooses the one to restore.
+//!   `sequels` finds what was stored after that one.
 //! - `objects` reads and writes objects, through `directory` or `s3` (which uses `aws`, `credentials` and `http`).
 //!   Both return a `listing`.
 //! - [`remote`] reads from another S3 server with the same credentials and transport, for `minfs import`.
-//! - `manifest` defines the JSON file that describes a backup.
+//! - `manifest` defines the JSON file that describes a backup. `settings` stores the site's settings in it.
 //! - `state` and [`records`] write and read the metadata.
 //! - `content` copies, verifies, extracts and restores the blocks. Its header explains incremental backups.
 //! - `retention` decides which backups to keep, and `prune` deletes the others.
@@ -36,6 +37,8 @@ pub mod records;
 pub mod remote;
 mod retention;
 mod s3;
+mod sequels;
+mod settings;
 mod state;
 
 pub use self::aws::{AwsCli, aws_cli};
@@ -48,9 +51,11 @@ pub use self::order::{Chosen, Listed, rival_of};
 pub use self::place::BackupLocation;
 pub use self::prune::{Deleted, Outdated};
 pub use self::retention::Keep;
+pub use self::sequels::Sequel;
+pub use self::settings::StoredSettings;
 
-/// The warning that is shown whenever a backup without content is made or listed.
-pub const NO_CONTENT: &str = "a backup holds no content of files, only names, attributes and block locations: it does not replace a lost DataServer";
+/// The warning that is shown whenever a metadata-only backup is made or listed.
+pub const NO_CONTENT: &str = "a metadata-only backup holds no content of files, only names, attributes and block locations: it cannot bring back a file whose disks are lost";
 
 /// Why a backup cannot be made or used.
 #[derive(Debug, thiserror::Error)]

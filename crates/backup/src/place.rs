@@ -271,7 +271,7 @@ impl BackupLocation {
             };
             if lacks(&found) {
                 Err(Error::Usage(format!(
-                    "{self}/{} holds no content of files: it was made without --with-content",
+                    "{self}/{} holds no content of files: it is a metadata-only backup",
                     found.name
                 )))
             } else {
@@ -387,6 +387,7 @@ pub(crate) mod tests {
             content: None,
             key_id: None,
             sealed_secret: None,
+            settings: None,
         }
     }
 

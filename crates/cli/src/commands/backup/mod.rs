@@ -81,18 +81,22 @@ impl Backups<'_> {
     async fn run(self, out: &mut Output, command: BackupCommand) -> Result<Exit, Failure> {
         match command {
             BackupCommand::Create {
-                with_content,
+                metadata_only,
+                with_content: _,
                 bandwidth,
                 place,
             } => {
                 let place = self.place_to_write(out, place).await?;
-                if with_content {
+                if !metadata_only {
                     return self
                         .create(out, &place, bandwidth.limit(content::files(self.client, JOBS)))
                         .await;
                 }
-                let manifest = place.create(self.client).await?;
-                let lines = description(&manifest, &format!("made and read back, in {place}"));
+                let manifest = place.create_metadata_only(self.client).await?;
+                let lines = description(
+                    &manifest,
+                    &format!("metadata only, made and read back, in {place}"),
+                );
                 Ok(outcome(out, &manifest, &lines, json!({}), &[]))
             }
             BackupCommand::Follow(follow) => follow.run(&self, out).await,
@@ -109,6 +113,7 @@ impl Backups<'_> {
                 self.verify(out, backup, read_data_subset.or(read_data.then_some(1.0)))
                     .await
             }
+            BackupCommand::Settings { backup } => self.settings(out, backup).await,
             BackupCommand::Extract {
                 at,
                 snapshot,
@@ -162,7 +167,14 @@ impl Backups<'_> {
         let exit = outcome(out, &manifest, &lines, json!({}), &damage);
         let users = self.client.users().await.unwrap_or_default();
         if manifest.sealed_secret.is_none() && users.iter().any(|user| !user.keys.is_empty()) {
-            out.note("after a restore, the keys of users need the cluster's secrets.key: keep a copy, or encrypt with backup.key_file");
+            let remedy = if manifest.key_id.is_some() {
+                "upgrade the MetaServers"
+            } else {
+                "encrypt the backup with --key-file"
+            };
+            out.note(format!(
+                "after a restore, the keys of users need the cluster's secrets.key: keep a copy, or {remedy}"
+            ));
         }
         // Fail only for unreadable files. Blocks that are missing because a user deleted their file permanently are not
         // an error.
@@ -191,12 +203,16 @@ impl Backups<'_> {
             .with_later_steps(&manifest, &Vec::from_iter(&others))
             .await?;
         damage.map_or(Ok(()), Err)?;
+        place.settings_of(&manifest)?;
         if manifest.content.is_none() {
             place.verify(&manifest).await?;
             return Ok(outcome(
                 out,
                 &manifest,
-                &description(&manifest, &format!("its metadata are sound, in {place}")),
+                &description(
+                    &manifest,
+                    &format!("metadata only, and its metadata are sound, in {place}"),
+                ),
                 json!({}),
                 &[],
             ));
@@ -233,6 +249,24 @@ impl Backups<'_> {
             json!({"read_bytes": report.bytes}),
             &report.damage,
         ))
+    }
+
+    async fn settings(&self, out: &mut Output, backup: Option<String>) -> Result<Exit, Failure> {
+        let (place, name) = self.open(backup).await?;
+        let manifest = place.find(name, false).await?;
+        let Manifest { name, version, .. } = &manifest;
+        let Some(settings) = place.settings_of(&manifest)? else {
+            let why = format!(
+                "{place}/{name} holds no settings, because its MetaServer (version {version}) sent none"
+            );
+            return Err(Error::NotFound(why).into());
+        };
+        if out.json() {
+            out.document(&json!({"name": name, "settings": settings}));
+        } else {
+            settings.lines().for_each(|line| out.line(printable(line)));
+        }
+        Ok(Exit::Ok)
     }
 
     async fn extract(
