@@ -62,6 +62,11 @@ fn imports() {
 }
 
 #[test]
+fn imports_from_other_vendors() {
+    run(&["test_vendors"]);
+}
+
+#[test]
 fn like_minio() {
     run(&["test_like_minio"]);
 }

@@ -62,6 +62,9 @@ pub(super) struct SourceKeys<'a> {
     keys: BTreeMap<String, Vec<(bool, SourceVersion)>>,
     /// The key of which the next page may have further versions.
     open_key: Option<String>,
+    /// The key after which the next page begins.
+    key_marker: String,
+    has_versions: bool,
     /// The bytes that were listed since the caller has last reset this count.
     listed_bytes: u64,
 }
@@ -82,6 +85,8 @@ impl<'a> SourceKeys<'a> {
             first_page,
             keys: BTreeMap::new(),
             open_key: None,
+            key_marker: String::new(),
+            has_versions,
             listed_bytes: 0,
         }
     }
@@ -134,9 +139,8 @@ impl<'a> SourceKeys<'a> {
                 key
             }
         };
-        let mut next = self.first_page.clone();
         let mut is_truncated = None;
-        let mut marked_key = None;
+        let mut end = PageEnd::default();
         for element in page.elements {
             let is_marker = matches!(element, Element::DeleteMarker(_));
             match element {
@@ -152,31 +156,86 @@ impl<'a> SourceKeys<'a> {
                             .then(|| entry.e_tag.unwrap_or_default().trim_matches('"').to_owned()),
                     };
                     self.listed_bytes += version.size;
-                    self.keys
-                        .entry(decoded(entry.key))
-                        .or_default()
-                        .push((entry.is_latest == Some(true), version));
+                    let key = decoded(entry.key);
+                    end.listed.insert(key.clone(), version.id.clone());
+                    let is_latest = entry.is_latest == Some(true);
+                    self.keys.entry(key).or_default().push((is_latest, version));
                 }
                 Element::IsTruncated(said) => is_truncated = Some(said),
-                Element::NextContinuationToken(token) => next = next.with("continuation-token", &token),
+                Element::NextContinuationToken(token) => end.token = token,
                 Element::NextKeyMarker(key) => {
-                    next = next.with("key-marker", marked_key.insert(decoded(key)))
+                    end.decoded_marker = decoded(key.clone());
+                    end.literal_marker = key;
                 }
-                Element::NextVersionIdMarker(id) if !id.is_empty() => {
-                    next = next.with("version-id-marker", &id)
-                }
-                Element::NextVersionIdMarker(_) | Element::EncodingType(_) | Element::Other => (),
+                Element::NextVersionIdMarker(id) => end.version_marker = id,
+                Element::EncodingType(_) | Element::Other => (),
             }
         }
         let is_truncated =
             is_truncated.ok_or_else(|| ImportError::refused("the source's answer is not a listing"))?;
-        self.next_page = is_truncated.then_some(next);
-        // MinIO appends its own text to the marker.
-        let last_key = marked_key
-            .filter(|key| self.keys.contains_key(key))
-            .or_else(|| self.keys.keys().next_back().cloned());
-        self.open_key = last_key.filter(|_| is_truncated);
+        self.open_key = None;
+        if is_truncated {
+            self.continue_after(&end);
+        }
         Ok(())
+    }
+
+    /// Prepares the request for the next page. If nothing says where it begins, that is the request for the first page.
+    fn continue_after(&mut self, end: &PageEnd) {
+        let mut next = self.first_page.clone();
+        if self.has_versions {
+            if let Some((key, id)) = end.position(&self.key_marker) {
+                next = next.with("key-marker", key);
+                if !id.is_empty() {
+                    next = next.with("version-id-marker", id);
+                }
+                self.key_marker = key.to_owned();
+            }
+        } else if !end.token.is_empty() {
+            next = next.with("continuation-token", &end.token);
+        } else if let Some(last) = end.listed.keys().next_back() {
+            // A server without `ListObjectsV2` answers as to `ListObjects`.
+            next = next.with("marker", last);
+        }
+        self.next_page = Some(next);
+        self.open_key = if self.keys.contains_key(&self.key_marker) {
+            Some(self.key_marker.clone())
+        } else {
+            self.keys.keys().next_back().cloned()
+        };
+    }
+}
+
+/// What a page says about the place at which the listing goes on. A text is empty if the page lacks it.
+#[derive(Default)]
+struct PageEnd {
+    /// The keys of the page, each with the id of its last version there.
+    listed: BTreeMap<String, String>,
+    token: String,
+    /// `NextKeyMarker` as it is written. Older gateways of Ceph encode the keys, but not this marker.
+    literal_marker: String,
+    decoded_marker: String,
+    version_marker: String,
+}
+
+impl PageEnd {
+    /// Returns the key and the version id after which a listing of versions goes on. The page has begun after the key
+    /// `previous`. Where the marker can be read in two ways, the result may repeat versions, but never skips one.
+    fn position(&self, previous: &str) -> Option<(&str, &str)> {
+        // MinIO appends the name of its cached listing to the key.
+        if self.decoded_marker.contains("[minio_cache:") {
+            return Some((&self.decoded_marker, &self.version_marker));
+        }
+        let spellings = [self.literal_marker.as_str(), self.decoded_marker.as_str()].into_iter();
+        let Some((last_key, last_id)) = self.listed.last_key_value() else {
+            let earliest = spellings.filter(|key| *key > previous).min()?;
+            return Some((earliest, &self.version_marker));
+        };
+        match spellings.filter(|key| self.listed.contains_key(*key)).max() {
+            Some(key) if !self.version_marker.is_empty() => Some((key, &self.version_marker)),
+            Some(key) => Some((key, &self.listed[key])),
+            None => Some((last_key, last_id)),
+        }
     }
 }
 

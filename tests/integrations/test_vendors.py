@@ -1,0 +1,82 @@
+"""`minfs import` from mocks of AWS, Ceph, R2 and others."""
+
+import json
+import subprocess
+import unittest
+
+import imports
+import vendors
+from sites import NUMBERS, Server
+from vendors import Aws, Bucket, Version, element, versioned
+
+
+class Vendors(unittest.TestCase):
+    maxDiff = None
+
+    @classmethod
+    def setUpClass(cls):
+        cls.site = Server()
+
+    def serve(self, vendor, bucket):
+        """Starts a source with one bucket, whose name is new."""
+        self.name = f"bucket-{next(NUMBERS)}"
+        self.source = vendor({self.name: bucket})
+        self.addCleanup(self.source.shutdown)
+
+    def imported(self, *arguments, failed=(), **environment):
+        """Runs the import. `failed` is what it must report, without the name of the bucket."""
+        command = imports.command(self.site, self.source.url, *arguments)
+        command["env"] |= environment
+        done = subprocess.run(**command, timeout=120)
+        self.assertEqual(done.returncode, 1 if failed else 0, done.stdout + done.stderr)
+        result = json.loads(done.stdout)
+        self.assertEqual([one["what"].removeprefix(self.name) for one in result["failed"]], sorted(failed), result)
+        return result
+
+    def keys(self):
+        return [one["Key"] for one in imports.listed(self.site.s3, self.name)]
+
+    def get(self, key):
+        return self.site.s3.get_object(Bucket=self.name, Key=key)
+
+    def test_no_spelling_of_a_marker_skips_a_version(self):
+        class Minio(Aws):
+            def marker(self, last):
+                return super().marker(Version(last.key + "[minio_cache:v2,return:]", id=last.id))
+
+            def listing(self, bucket, query):
+                key, _, rest = query.get("key-marker", "").partition("[")
+                return super().listing(bucket, query | {"key-marker": key}) if rest or not key else vendors.error(400, "InvalidArgument")
+
+        class WithoutVersionMarker(vendors.OldCeph):
+            def marker(self, last):
+                return element("NextKeyMarker", last.key)
+
+        class WithLaterMarker(Aws):
+            def marker(self, last):
+                return super().marker(Version(last.key + "~", id=last.id))
+
+        keys = sorted([" a ", "00%3A00/1", "00%3A00/2", "00%3A00/3", "00:00/1", "a b", "a%20b", "a%2Bb", "a+b", "a+c", "ü%FF", "ü&"] * 2)
+        for vendor in (Aws, vendors.OldCeph, Minio, WithoutVersionMarker, WithLaterMarker):
+            with self.subTest(vendor.__name__):
+                self.serve(vendor, versioned([Version(key, id=f"v{number}") for number, key in enumerate(keys)]))
+                self.assertEqual(self.imported("--verify")["verified"], len(keys))
+                self.assertEqual(self.keys(), keys)
+
+    def test_an_empty_page_skips_nothing(self):
+        for vendor in (Aws, vendors.OldCeph):
+            class BeginsEmpty(vendor):
+                def listing(self, bucket, query):
+                    if "versions" not in query or "key-marker" in query:
+                        return super().listing(bucket, query)
+                    marker = self.marker(Version("a%3A b"))
+                    return 200, {}, f"<R><EncodingType>url</EncodingType><IsTruncated>true</IsTruncated>{marker}</R>"
+
+            self.serve(BeginsEmpty, versioned([Version("a%3A c", id="v1")]))
+            self.assertEqual(self.imported()["copied"], 1)
+
+    def test_a_source_without_the_second_listing_is_read_to_its_end(self):
+        keys = [f"00%3A0{number}" for number in range(8)]
+        self.serve(vendors.OldCeph, Bucket([Version(key) for key in keys]))
+        self.imported("--verify")
+        self.assertEqual(self.keys(), keys)
