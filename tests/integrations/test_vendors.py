@@ -80,3 +80,18 @@ class Vendors(unittest.TestCase):
         self.serve(vendors.OldCeph, Bucket([Version(key) for key in keys]))
         self.imported("--verify")
         self.assertEqual(self.keys(), keys)
+
+    def test_a_listed_key_that_the_source_does_not_find_is_reported_unless_it_was_deleted(self):
+        class OnlyClaimsToEncode(Aws):
+            def spell_key(self, key):
+                return key
+
+            def answer(self, request):
+                if request.key == "deleted":
+                    bucket.versions = [one for one in bucket.versions if one.key != "deleted"]
+                return super().answer(request)
+
+        bucket = Bucket([Version("a+b"), Version("c"), Version("deleted")])
+        self.serve(OnlyClaimsToEncode, bucket)
+        self.imported("--verify", failed=["/a b"])
+        self.assertEqual(self.keys(), ["c"])

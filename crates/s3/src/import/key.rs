@@ -39,10 +39,11 @@ const ATTEMPTS: usize = 4;
 /// Imports one key, and reports what happens to each of its versions. Fails only if the run must end.
 pub(super) fn import(run: Arc<Run>, mut pair: Pair) -> BoxFuture<'static, Result<()>> {
     Box::pin(async move {
+        let listed = pair.theirs.iter().flatten().next_back().cloned();
         let mut left = ATTEMPTS;
         loop {
             left -= 1;
-            match attempt(&run, &mut pair, left == 0).await {
+            match attempt(&run, &mut pair, listed.as_ref(), left == 0).await {
                 Err(error) if error.may_pass() && left > 0 => (),
                 Err(error) => return run.fail(run.name(&pair.key, NULL), error).await,
                 Ok(()) => return Ok(()),
@@ -70,7 +71,25 @@ pub(super) async fn has_common_version(run: &Run) -> Result<bool> {
     Ok(false)
 }
 
-async fn attempt(run: &Run, pair: &mut Pair, is_last: bool) -> Result<()> {
+/// Reports the keys that the source still lists, although it did not find them. They were not deleted meanwhile: the
+/// listing spells them in a way that the source does not understand.
+pub(super) async fn report_unreadable(run: &Run) -> Result<()> {
+    let vanished = std::mem::take(&mut *run.vanished.lock().await);
+    if vanished.is_empty() {
+        return Ok(());
+    }
+    let mut listing = SourceKeys::new(&run.source, &run.bucket, run.has_versions, "");
+    while let Some((key, versions)) = listing.next().await? {
+        if vanished.get(&key).is_some_and(|listed| versions.contains(listed)) {
+            let why = ImportError::refused("the source lists this key, but does not find it");
+            run.fail(run.name(&key, NULL), why).await?;
+        }
+    }
+    Ok(())
+}
+
+/// `listed` is the latest version of the key in the listing of the whole bucket.
+async fn attempt(run: &Run, pair: &mut Pair, listed: Option<&SourceVersion>, is_last: bool) -> Result<()> {
     let key = &pair.key;
     let theirs = match pair.theirs.take() {
         Some(listed) => listed,
@@ -85,6 +104,9 @@ async fn attempt(run: &Run, pair: &mut Pair, is_last: bool) -> Result<()> {
     };
     if theirs.is_empty() && ours.is_empty() && pair.is_named {
         return Err(ImportError::refused("the source has no such object"));
+    }
+    if let Some(listed) = listed.filter(|_| theirs.is_empty()) {
+        run.vanished.lock().await.insert(key.clone(), listed.clone());
     }
     let mut walk = Walk::new(run, key, ours);
     let mut failures = Vec::new();

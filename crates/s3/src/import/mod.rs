@@ -37,7 +37,7 @@ use futures::future::BoxFuture;
 use minfs_client::Error;
 use minfs_client::files::{Files, TransferOptions};
 use minfs_client::proto::objects::object_keys::{is_bucket_name, key_of};
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
 use tokio::task::JoinSet;
 
 use self::listing::Pairs;
@@ -216,6 +216,7 @@ why: "the source does not list this bucket any more, but MinFS still serves it: 
             has_versions: kind.versioning.is_some(),
             has_lock: kind.lock.is_some(),
             has_encrypted: false.into(),
+            vanished: Mutex::default(),
             large: Semaphore::new(LARGE_AT_ONCE),
         });
         if let Err(error) = bucket::begin(&run, &kind).await {
@@ -238,8 +239,10 @@ why: "the source does not list this bucket any more, but MinFS still serves it: 
             }
             match next? {
                 Some(pair) => drop(running.spawn(key::import(run.clone(), pair))),
-                None => return bucket::finish(&run, &kind).await,
+                None => break,
             }
         }
+        key::report_unreadable(&run).await?;
+        bucket::finish(&run, &kind).await
     }
 }

@@ -1,14 +1,15 @@
 //! The options of an import, and what all work on one bucket shares.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use minfs_client::files::Files;
 use minfs_client::proto::objects::object_keys::NULL;
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
 
 use super::report::{Event, ImportError, Listener, Result};
-use super::source::{Address, Source};
+use super::source::{Address, Source, SourceVersion};
 use crate::store::session::Session;
 
 /// What an import may do.
@@ -42,6 +43,8 @@ pub(super) struct Run {
     pub(super) has_lock: bool,
     /// Whether the source encrypts any of the versions seen so far.
     pub(super) has_encrypted: AtomicBool,
+    /// The listed keys that the source did not find afterwards, each with its latest version in the listing.
+    pub(super) vanished: Mutex<BTreeMap<String, SourceVersion>>,
     /// Limits the number of large transfers, and thereby the memory.
     pub(super) large: Semaphore,
 }

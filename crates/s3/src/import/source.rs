@@ -24,7 +24,7 @@ use crate::presign::IN_QUERY;
 pub(super) const BREAKS: usize = 6;
 
 /// A version or a delete marker at the source.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub(super) struct SourceVersion {
     pub(super) id: String,
     pub(super) modified_ms: i64,
