@@ -95,3 +95,19 @@ class Vendors(unittest.TestCase):
         self.serve(OnlyClaimsToEncode, bucket)
         self.imported("--verify", failed=["/a b"])
         self.assertEqual(self.keys(), ["c"])
+
+    def test_each_bucket_has_its_own_region(self):
+        class Regions(Aws):
+            def answer(self, request):
+                if request.bucket == "abroad":
+                    return vendors.error(301, "PermanentRedirect", headers={"x-amz-bucket-region": "eu-west-1"})
+                region = request.bucket if request.bucket.startswith("ap-") else "us-east-1"
+                if request.headers["Authorization"].split("/")[2] != region:
+                    return vendors.error(400, "AuthorizationHeaderMalformed", element("Region", region))
+                return super().answer(request)
+
+        self.serve(Regions, Bucket([Version("a")]))
+        self.source.buckets |= {name: Bucket([Version("a")]) for name in ("abroad", "ap-south-1", "ap-south-2")}
+        result = self.imported(failed=["abroad"])
+        self.assertEqual(result["copied"], 3)
+        self.assertIn("endpoint of the region eu-west-1", result["failed"][0]["reason"])

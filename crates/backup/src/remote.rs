@@ -3,8 +3,9 @@
 //!
 //! Invariant: no other method can be sent, so the server is never changed.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use minfs_net::{Backoff, with_jitter};
@@ -13,6 +14,7 @@ pub use object_store::client::HttpResponse as Response;
 use object_store::client::{HttpClient, HttpRequest, HttpRequestBody};
 use reqwest::header::HeaderMap;
 use reqwest::{Method, Url};
+use tokio::sync::Mutex;
 
 use crate::aws;
 use crate::credentials::Renewed;
@@ -98,13 +100,52 @@ fn is_header_text(text: &str) -> bool {
     !text.is_empty() && !text.contains(char::is_control)
 }
 
-/// A read-only client of one S3 server.
-#[derive(Debug)]
-pub struct Remote {
+/// Where a request is sent, and for which region it is signed.
+#[derive(Debug, Clone, PartialEq)]
+struct Route {
     /// The URL of the server, without a slash at its end.
     url: String,
     region: String,
-    corrected_region: OnceLock<String>,
+}
+
+impl Route {
+    /// Returns the route that `failure` asks for, if it is another one. The host changes only among the public
+    /// endpoints of AWS, so that no server can send the credentials to a host of its choice.
+    fn corrected_by(&self, failure: &Failure) -> Option<Route> {
+        let region = failure.region.clone()?;
+        let is_moved = region != self.region || failure.status == Some(301);
+        let url = aws_endpoint_in(&self.url, &region).filter(|_| is_moved);
+        let url = url.unwrap_or_else(|| self.url.clone());
+        Some(Route { url, region }).filter(|route| route != self)
+    }
+}
+
+/// Returns the same kind of endpoint in `region`, if `url` is a public endpoint of AWS.
+fn aws_endpoint_in(url: &str, region: &str) -> Option<String> {
+    let is_region = |name: &str| {
+        name.bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+    };
+    let (scheme, host) = url.split_once("://")?;
+    let (labels, domain) = ["amazonaws.com", "amazonaws.com.cn"]
+        .into_iter()
+        .find_map(|domain| Some((host.strip_suffix(domain)?.strip_suffix('.')?, domain)))?;
+    let service = match labels.rsplit_once('.') {
+        Some((service @ ("s3" | "s3.dualstack" | "s3-fips" | "s3-fips.dualstack"), _)) => service,
+        // These are the global endpoint, and the old form `s3-REGION`.
+        None if labels == "s3" || labels.starts_with("s3-") => "s3",
+        _ => return None,
+    };
+    is_region(region).then(|| format!("{scheme}://{service}.{region}.{domain}"))
+}
+
+/// A read-only client of one S3 server.
+#[derive(Debug)]
+pub struct Remote {
+    /// The route that the user has named.
+    route: Route,
+    /// The buckets for which the server has asked for another route.
+    bucket_routes: Mutex<BTreeMap<String, Route>>,
     credentials: AwsCredentialProvider,
     renewed: Option<Arc<Renewed>>,
     client: HttpClient,
@@ -152,9 +193,11 @@ impl Remote {
         }
         let region = settings.get("AWS_REGION").or(settings.get("AWS_DEFAULT_REGION"));
         Ok(Remote {
-            url,
-            region: region.map_or("us-east-1", String::as_str).to_owned(),
-            corrected_region: OnceLock::new(),
+            route: Route {
+                url,
+                region: region.map_or("us-east-1", String::as_str).to_owned(),
+            },
+            bucket_routes: Mutex::default(),
             credentials,
             renewed,
             client: connector
@@ -166,7 +209,7 @@ impl Remote {
 
     /// Returns the URL of the server.
     pub fn url(&self) -> &str {
-        &self.url
+        &self.route.url
     }
 
     /// Returns the id of the access key that signs the requests.
@@ -193,16 +236,27 @@ impl Remote {
     async fn send(&self, method: &Method, target: &str, headers: &HeaderMap) -> Result<Response, Failure> {
         let mut first_failure = None;
         let mut backoff = BACKOFF;
+        let bucket = target.split(['/', '?']).nth(1).unwrap_or_default();
+        let known = self.bucket_routes.lock().await.get(bucket).cloned();
+        let mut route = known.unwrap_or_else(|| self.route.clone());
+        let mut is_corrected = false;
         loop {
-            let region = self.corrected_region.get().unwrap_or(&self.region);
-            let failure = match self.send_once(method, target, headers, region).await {
+            let mut failure = match self.send_once(method, target, headers, &route).await {
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
-            if let Some(wanted) = failure.region.clone().filter(|wanted| wanted != region)
-                && self.corrected_region.get_or_init(|| wanted) != region
-            {
+            if let Some(corrected) = route.corrected_by(&failure).filter(|_| !is_corrected) {
+                is_corrected = true;
+                route = corrected;
+                self.bucket_routes
+                    .lock()
+                    .await
+                    .insert(bucket.to_owned(), route.clone());
                 continue;
+            }
+            if let (Some(301), Some(region)) = (failure.status, &failure.region) {
+                failure.message +=
+                    &format!(" (import this bucket from the endpoint of the region {region:.60})");
             }
             let waited = first_failure.get_or_insert_with(Instant::now).elapsed();
             // If the server has never answered, its address or its certificate is probably wrong.
@@ -228,11 +282,11 @@ impl Remote {
         method: &Method,
         target: &str,
         headers: &HeaderMap,
-        region: &str,
+        route: &Route,
     ) -> Result<Response, Failure> {
         let mut request = HttpRequest::new(HttpRequestBody::empty());
         *request.method_mut() = method.clone();
-        *request.uri_mut() = format!("{}{target}", self.url)
+        *request.uri_mut() = format!("{}{target}", route.url)
             .parse()
             .map_err(Failure::unanswered)?;
         *request.headers_mut() = headers.clone();
@@ -241,7 +295,7 @@ impl Remote {
             .get_credential()
             .await
             .map_err(Failure::unanswered)?;
-        AwsAuthorizer::new(&credential, "s3", region)
+        AwsAuthorizer::new(&credential, "s3", &route.region)
             .try_authorize(&mut request, None)
             .map_err(Failure::unanswered)?;
         let response = self.client.execute(request).await.map_err(Failure::unanswered)?;
@@ -250,5 +304,55 @@ impl Remote {
             return Err(Failure::of(response).await);
         }
         Ok(response)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_public_endpoint_of_aws_changes_with_the_region() {
+        for (host, region, expected) in [
+            ("s3.amazonaws.com", "eu-west-1", "s3.eu-west-1.amazonaws.com"),
+            (
+                "s3.us-east-2.amazonaws.com",
+                "us-east-1",
+                "s3.us-east-1.amazonaws.com",
+            ),
+            (
+                "s3-us-west-2.amazonaws.com",
+                "eu-west-1",
+                "s3.eu-west-1.amazonaws.com",
+            ),
+            (
+                "s3.dualstack.us-east-1.amazonaws.com",
+                "eu-west-1",
+                "s3.dualstack.eu-west-1.amazonaws.com",
+            ),
+            (
+                "s3.cn-north-1.amazonaws.com.cn",
+                "cn-northwest-1",
+                "s3.cn-northwest-1.amazonaws.com.cn",
+            ),
+            ("s3.amazonaws.com", "example.com/", "s3.amazonaws.com"),
+            ("s3.not-amazonaws.com", "eu-west-1", "s3.not-amazonaws.com"),
+            ("minio.elb.amazonaws.com", "eu-west-1", "minio.elb.amazonaws.com"),
+            ("minio:9000", "eu-west-1", "minio:9000"),
+        ] {
+            let route = Route {
+                url: format!("https://{host}"),
+                region: "us-east-1".to_owned(),
+            };
+            let moved = Failure {
+                status: Some(301),
+                region: Some(region.to_owned()),
+                ..Failure::default()
+            };
+            let corrected = route.corrected_by(&moved).unwrap();
+            assert_eq!(corrected.url, format!("https://{expected}"));
+            assert_eq!(corrected.region, region);
+            assert_eq!(corrected.corrected_by(&moved), None);
+        }
     }
 }
