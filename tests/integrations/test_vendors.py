@@ -111,3 +111,13 @@ class Vendors(unittest.TestCase):
         result = self.imported(failed=["abroad"])
         self.assertEqual(result["copied"], 3)
         self.assertIn("endpoint of the region eu-west-1", result["failed"][0]["reason"])
+
+    def test_a_requester_pays_only_by_consent(self):
+        class RequesterPays(Aws):
+            def answer(self, request):
+                pays = request.headers["x-amz-request-payer"] == "requester" and "x-amz-request-payer" in request.headers["Authorization"]
+                return super().answer(request) if pays else vendors.error(403, "AccessDenied")
+
+        self.serve(RequesterPays, Bucket([Version("a")]))
+        self.assertIn("AWS_REQUEST_PAYER=requester", self.imported(self.name, failed=[""])["failed"][0]["reason"])
+        self.assertEqual(self.imported(self.name, "--verify", AWS_REQUEST_PAYER="requester")["verified"], 1)

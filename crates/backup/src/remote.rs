@@ -149,6 +149,8 @@ pub struct Remote {
     credentials: AwsCredentialProvider,
     renewed: Option<Arc<Renewed>>,
     client: HttpClient,
+    /// Whether the user accepts the charges of requester-pays buckets.
+    pays: bool,
     has_answered: AtomicBool,
 }
 
@@ -203,6 +205,9 @@ impl Remote {
             client: connector
                 .for_requests(&options)
                 .map_err(|error| with_causes(&error))?,
+            pays: settings
+                .get("AWS_REQUEST_PAYER")
+                .is_some_and(|value| ["requester", "true"].contains(&value.to_ascii_lowercase().as_str())),
             has_answered: AtomicBool::new(false),
         })
     }
@@ -210,6 +215,11 @@ impl Remote {
     /// Returns the URL of the server.
     pub fn url(&self) -> &str {
         &self.route.url
+    }
+
+    /// Returns whether the requests accept the charges of requester-pays buckets.
+    pub fn pays(&self) -> bool {
+        self.pays
     }
 
     /// Returns the id of the access key that signs the requests.
@@ -296,6 +306,7 @@ impl Remote {
             .await
             .map_err(Failure::unanswered)?;
         AwsAuthorizer::new(&credential, "s3", &route.region)
+            .with_request_payer(self.pays)
             .try_authorize(&mut request, None)
             .map_err(Failure::unanswered)?;
         let response = self.client.execute(request).await.map_err(Failure::unanswered)?;

@@ -81,7 +81,15 @@ impl Kind {
         let address = Address::of_bucket(bucket);
         // This fails for a missing bucket on every server.
         let listing = address.with("list-type", "2").with("max-keys", "1");
-        source.text(&listing).await?;
+        match source.text(&listing).await {
+            // AWS answers for a requester-pays bucket as it does for a missing permission.
+            Err(error) if error.is_denied() && !source.remote.pays() && !source.is_minio() => {
+                return Err(ImportError::Refused(format!(
+                    "{error} (if it is a requester-pays bucket, AWS_REQUEST_PAYER=requester accepts the charges)"
+                )));
+            }
+            listed => listed?,
+        };
         let mut kind = Kind {
             versioning: None,
             excludes_keys: false,

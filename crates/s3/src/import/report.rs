@@ -78,6 +78,11 @@ impl ImportError {
         }
     }
 
+    /// Returns whether the key lacks the permission for a request. A wrong or expired key has other codes.
+    pub(super) fn is_denied(&self) -> bool {
+        matches!(self, Self::Source(Failure { status: Some(403), code, .. }) if code == "AccessDenied" || code == "Forbidden")
+    }
+
     /// Returns whether the source, or a proxy before it, has given no answer about the request.
     pub(super) fn is_unanswered(&self) -> bool {
         matches!(
