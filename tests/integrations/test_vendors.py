@@ -1,5 +1,6 @@
 """`minfs import` from mocks of AWS, Ceph, R2 and others."""
 
+import gzip
 import json
 import subprocess
 import unittest
@@ -121,3 +122,25 @@ class Vendors(unittest.TestCase):
         self.serve(RequesterPays, Bucket([Version("a")]))
         self.assertIn("AWS_REQUEST_PAYER=requester", self.imported(self.name, failed=[""])["failed"][0]["reason"])
         self.assertEqual(self.imported(self.name, "--verify", AWS_REQUEST_PAYER="requester")["verified"], 1)
+
+    def test_compressed_objects_arrive_as_they_are_stored(self):
+        class R2(Aws):
+            """It also compresses other objects for a request that accepts gzip, as proxies do."""
+
+            def content(self, version, request):
+                status, headers, body = super().content(version, request)
+                if "accept-encoding" in request.headers["Authorization"]:
+                    return vendors.error(403, "SignatureDoesNotMatch")
+                accepts = "gzip" in request.headers.get("Accept-Encoding", "")
+                if accepts == ("Content-Encoding" in headers):
+                    return status, headers, body
+                weak = {"ETag": "W/" + headers["ETag"]}
+                return (status, weak | {"Content-Encoding": "gzip"}, gzip.compress(body)) if accepts else (status, weak, gzip.decompress(body))
+
+        text = b"text " * 100
+        packed = gzip.compress(text)
+        self.serve(R2, Bucket([Version("packed", packed, headers={"Content-Encoding": "gzip"}), Version("plain", text)]))
+        self.assertEqual(self.imported()["unproven"], 0)
+        self.assertEqual(self.imported("--verify")["verified"], 2)
+        found = [(got["Body"].read(), got.get("ContentEncoding")) for got in map(self.get, ["packed", "plain"])]
+        self.assertEqual(found, [(packed, "gzip"), (text, None)])

@@ -12,7 +12,7 @@ use minfs_net::{Backoff, with_jitter};
 use object_store::aws::{AmazonS3Builder, AwsAuthorizer, AwsCredentialProvider};
 pub use object_store::client::HttpResponse as Response;
 use object_store::client::{HttpClient, HttpRequest, HttpRequestBody};
-use reqwest::header::HeaderMap;
+use reqwest::header::{ACCEPT_ENCODING, HeaderMap};
 use reqwest::{Method, Url};
 use tokio::sync::Mutex;
 
@@ -300,6 +300,8 @@ impl Remote {
             .parse()
             .map_err(Failure::unanswered)?;
         *request.headers_mut() = headers.clone();
+        // Proxies rewrite this header, so it must not be signed.
+        let encoding = request.headers_mut().remove(ACCEPT_ENCODING);
         let credential = self
             .credentials
             .get_credential()
@@ -309,6 +311,9 @@ impl Remote {
             .with_request_payer(self.pays)
             .try_authorize(&mut request, None)
             .map_err(Failure::unanswered)?;
+        request
+            .headers_mut()
+            .extend(encoding.map(|value| (ACCEPT_ENCODING, value)));
         let response = self.client.execute(request).await.map_err(Failure::unanswered)?;
         self.has_answered.store(true, Relaxed);
         if !response.status().is_success() {

@@ -26,6 +26,9 @@ use crate::store::checksums::{StoredChecksum, Summing};
 /// The number of parts whose sizes are asked for at once.
 const PARTS_AT_ONCE: usize = 8;
 
+/// The values of `Content-Encoding` that a server may decode, unless the request accepts them.
+const ENCODINGS: [&str; 3] = ["gzip", "br", "zstd"];
+
 /// One version at the source, and the way to it.
 #[derive(Clone, Copy)]
 pub(super) struct Download<'a> {
@@ -47,8 +50,9 @@ impl<'a> Download<'a> {
         }
     }
 
-    async fn request(self, offset: u64) -> Result<Response> {
+    async fn request(self, offset: u64, encoding: Option<&'static str>) -> Result<Response> {
         let mut headers = HeaderMap::new();
+        headers.extend(encoding.map(|name| (header::ACCEPT_ENCODING, HeaderValue::from_static(name))));
         headers.insert("x-amz-checksum-mode", HeaderValue::from_static("ENABLED"));
         if offset > 0 {
             headers.extend(
@@ -66,9 +70,29 @@ impl<'a> Download<'a> {
         Ok(response)
     }
 
+    /// Asks for the bytes as they are stored. Also returns the encoding that the request had to accept for that.
+    ///
+    /// R2 and Google Cloud Storage decompress an object unless the request accepts its encoding. But a proxy may
+    /// compress any object if the request accepts that. The listed size shows which answer has the stored bytes.
+    async fn request_stored(self) -> Result<(Response, Option<&'static str>)> {
+        let has_size = |response: &Response| length_of(response.headers()) == Some(self.version.size);
+        let plain = self.request(0, None).await?;
+        if has_size(&plain) {
+            return Ok((plain, None));
+        }
+        for encoding in ENCODINGS {
+            let encoded = self.request(0, Some(encoding)).await?;
+            if has_size(&encoded) {
+                return Ok((encoded, Some(encoding)));
+            }
+        }
+        Ok((plain, None))
+    }
+
     /// Returns the headers and the content. If the connection breaks, the stream asks for the rest.
     pub(super) async fn open(self) -> Result<(HeaderMap, BoxStream<'a, Result<Bytes>>)> {
-        let (head, body) = self.request(0).await?.into_parts();
+        let (response, encoding) = self.request_stored().await?;
+        let (head, body) = response.into_parts();
         let content = stream::try_unfold((body.bytes_stream(), 0), move |(mut body, offset)| async move {
             for _ in 0..BREAKS {
                 match body.next().await {
@@ -78,7 +102,7 @@ impl<'a> Download<'a> {
                         return Ok(Some((piece, (body, offset + length))));
                     }
                     _ if offset >= self.version.size => return Ok(None),
-                    _ => body = self.request(offset).await?.into_body().bytes_stream(),
+                    _ => body = self.request(offset, encoding).await?.into_body().bytes_stream(),
                 }
             }
             Err(ImportError::Refused(format!(
