@@ -1,14 +1,18 @@
 """`minfs import` from mocks of AWS, Ceph, R2 and others."""
 
 import gzip
+import itertools
 import json
 import subprocess
+import types
 import unittest
 
 import imports
 import vendors
-from sites import NUMBERS, Server
+from sites import NUMBERS, Server, mount
 from vendors import Aws, Bucket, Version, element, versioned
+
+SSE = "x-amz-server-side-encryption"
 
 
 class Vendors(unittest.TestCase):
@@ -144,3 +148,53 @@ class Vendors(unittest.TestCase):
         self.assertEqual(self.imported("--verify")["verified"], 2)
         found = [(got["Body"].read(), got.get("ContentEncoding")) for got in map(self.get, ["packed", "plain"])]
         self.assertEqual(found, [(packed, "gzip"), (text, None)])
+
+    def test_wrong_bytes_are_refused_where_the_etag_is_a_digest(self):
+        other = vendors.md5(b"other")
+        for versions in ([Version("bad", etag=other, headers={SSE: "AES256"})],
+                         [Version("bad", etag=f"{other}-2", parts=(3, 4), headers={"Server": "AmazonS3"})],
+                         [Version("bad", etag=other), Version("good")]):
+            self.serve(Aws, Bucket(versions))
+            for _ in range(2):
+                self.assertIn("does not match its ETag", self.imported(failed=["/bad"])["failed"][0]["reason"])
+            self.assertNotIn("bad", self.keys())
+            self.assertEqual(self.imported("--ignore-etags")["unproven"], 1)
+
+    def test_an_etag_that_only_looks_like_a_digest_neither_refuses_nor_proves(self):
+        other = vendors.md5(b"other")
+        for versions in ([Version("a", etag=other)],
+                         [Version("a", etag=f"{other}-2", parts=(3, 4), headers={SSE: "AES256"}), Version("good")],
+                         [Version("a", etag=other, headers={SSE: "AES256", "x-amz-storage-class": "EXPRESS_ONEZONE"}), Version("good")]):
+            self.serve(Aws, Bucket(versions))
+            result = self.imported()
+            self.assertEqual((result["unproven"], result["verified"], self.get("a")["Body"].read()), (1, 0, b"content"))
+
+    def test_bytes_that_match_neither_their_etag_nor_a_second_read_are_refused(self):
+        class Flaky(Aws):
+            def content(self, version, request):
+                return *super().content(version, request)[:2], b"%07d" % next(numbers)
+
+        numbers = itertools.count()
+        self.serve(Flaky, Bucket([Version("a")]))
+        self.imported(failed=["/a"])
+        self.assertEqual(self.keys(), [])
+
+    def test_a_file_from_a_mount_of_another_minfs_comes_across(self):
+        source = Server(MINFS_BUCKETS="mounted")
+        (mount(self, source) / "mounted/file").write_bytes(b"x" * 100_000)
+        self.name, self.source = "mounted", types.SimpleNamespace(url=source.endpoint)
+        self.imported()
+        self.assertEqual(self.get("file")["Body"].read(), b"x" * 100_000)
+
+    def test_the_default_encryption_of_aws_is_a_note_and_a_kms_key_is_reported(self):
+        def setting(algorithm):
+            return {"encryption": f"<ServerSideEncryptionConfiguration>{element('SSEAlgorithm', algorithm)}</ServerSideEncryptionConfiguration>"}
+
+        self.serve(Aws, Bucket([Version("a", headers={SSE: "AES256"})], setting("AES256")))
+        result = self.imported()
+        self.assertEqual(result["unproven"], 0)
+        self.assertIn("minfs encrypt", result["notes"][0])
+        self.serve(Aws, Bucket([], setting("aws:kms")))
+        self.imported(failed=[": encryption"])
+        self.serve(Aws, Bucket([Version("a", etag=vendors.md5(b"other"), headers={SSE: "aws:kms"}), Version("b")]))
+        self.assertEqual(self.imported(failed=[": encryption"])["unproven"], 1)

@@ -4,7 +4,6 @@
 //! has changed it, and reports a conflict if somebody has changed it at MinFS, too.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 
 use minfs_client::proto::objects::object_keys::{BUCKET_TAGS, CORS, LIFECYCLE, VERSIONING};
 use minfs_client::proto::v1::BucketLock;
@@ -45,18 +44,13 @@ const IMPORTED_CREATED: &str = "s3.imported.created";
 const SHARED: &str = "s3.imported.shared";
 
 /// The settings that are not imported: the subresource, an element that shows that it is set, and what to do.
-const LEFT_BEHIND: [(&str, &str, &str); 4] = [
+const LEFT_BEHIND: [(&str, &str, &str); 3] = [
     (
         "notification",
         "<Event>",
         "start MinFS with --webhooks, and add the rules again",
     ),
     ("replication", "<Rule>", "MinFS has none: use `minfs backup`"),
-    (
-        "encryption",
-        "<SSEAlgorithm>",
-        "the objects are stored without it: see `minfs encrypt`",
-    ),
     ("website", "<Suffix>", "MinFS has none"),
 ];
 
@@ -425,13 +419,8 @@ pub(super) async fn finish(run: &Run, kind: &Kind) -> Result<()> {
         .await?;
     }
     let stored = node(run).await?;
-    if run.has_encrypted.load(Ordering::Relaxed) && !stored.encryption_required {
-        let why = "the source encrypts objects, and MinFS stores them without that and refuses uploads that ask for it: see `minfs encrypt`";
-        run.fail(
-            format!("{bucket}: encryption of objects"),
-            ImportError::refused(why),
-        )
-        .await?;
+    if !stored.encryption_required {
+        report_encryption(run).await?;
     }
     if kind.limits_origins && !stored.extended.contains_key(CORS) {
         let why =
@@ -440,8 +429,7 @@ pub(super) async fn finish(run: &Run, kind: &Kind) -> Result<()> {
             .await?;
     }
     for (name, element, advice) in LEFT_BEHIND {
-        let is_made_up_for = name == "encryption" && stored.encryption_required
-            || stored.extended.contains_key(&format!("s3.{name}"));
+        let is_made_up_for = stored.extended.contains_key(&format!("s3.{name}"));
         if !is_made_up_for
             && read(run, name)
                 .await
@@ -451,6 +439,29 @@ pub(super) async fn finish(run: &Run, kind: &Kind) -> Result<()> {
                 .await?;
         }
     }
+    Ok(())
+}
+
+/// Reports that the source encrypts what MinFS does not. SSE-S3 gets only a note, because AWS applies it to every bucket
+/// and object. At MinIO, somebody has chosen it.
+async fn report_encryption(run: &Run) -> Result<()> {
+    let mut algorithms = std::mem::take(&mut *run.encryptions.lock().await);
+    let setting = read(run, "encryption").await.ok().flatten().unwrap_or_default();
+    let configured = setting
+        .split("<SSEAlgorithm>")
+        .skip(1)
+        .filter_map(|rest| rest.split('<').next());
+    algorithms.extend(configured.map(str::to_owned));
+    if algorithms.is_empty() {
+        return Ok(());
+    }
+    let why = "the source encrypts objects, and MinFS stores them without that and refuses uploads that ask for it: see `minfs encrypt`";
+    if run.source.is_minio() || algorithms.iter().any(|name| name != "AES256") {
+        return run
+            .fail(format!("{}: encryption", run.bucket), ImportError::refused(why))
+            .await;
+    }
+    run.tell(Event::Note(why.to_owned()));
     Ok(())
 }
 

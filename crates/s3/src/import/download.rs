@@ -15,7 +15,7 @@ use minfs_backup::remote::Response;
 use minfs_client::files::Files;
 use minfs_security::hex;
 
-use super::report::{ImportError, Result};
+use super::report::{EtagMeaning, ImportError, Result};
 use super::source::{Address, BREAKS, Source, SourceVersion, etag_in, length_of};
 use crate::handlers::checksums::checksums_in;
 use crate::handlers::fields::text_of;
@@ -112,6 +112,16 @@ impl<'a> Download<'a> {
         Ok((head.headers, content.boxed()))
     }
 
+    /// Reads the content, and returns its MD5.
+    pub(super) async fn md5(self) -> Result<String> {
+        let (_, mut content) = self.open().await?;
+        let mut md5 = Md5::new();
+        while let Some(piece) = content.try_next().await? {
+            md5.update(&piece);
+        }
+        Ok(hex(&md5.finalize()))
+    }
+
     /// Returns the sizes of the parts of a multipart upload. The list is empty if the source does not tell them.
     pub(super) async fn part_sizes(self) -> Result<Vec<u64>> {
         let count = self
@@ -169,6 +179,31 @@ impl PartsHash {
     }
 }
 
+/// Returns whether `text` has the form of an MD5.
+pub(super) fn looks_like_md5(text: &str) -> bool {
+    text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Returns what the `headers` of a version say about its ETag.
+pub(super) fn etag_meaning(source: &Source, version: &SourceVersion, headers: &HeaderMap) -> EtagMeaning {
+    let has = |name: &str, value: &str| headers.get(name).is_some_and(|found| found == value);
+    let is_sse_s3 = has("x-amz-server-side-encryption", "AES256");
+    let is_kms = headers.contains_key("x-amz-server-side-encryption") && !is_sse_s3;
+    let is_directory_bucket = has("x-amz-storage-class", "EXPRESS_ONEZONE");
+    let is_multipart = version.etag.as_ref().is_some_and(|etag| etag.contains('-'));
+    if is_kms || is_directory_bucket || is_sse_s3 && source.is_minio() {
+        // MinIO can derive the ETag from the encrypted bytes.
+        EtagMeaning::Opaque
+    } else if has("server", "AmazonS3") || is_sse_s3 && !is_multipart {
+        EtagMeaning::Digest
+    } else if is_multipart {
+        // Servers, MinFS among them, give this form to the objects whose MD5 they do not know.
+        EtagMeaning::Unknown
+    } else {
+        EtagMeaning::AsInBucket
+    }
+}
+
 /// What the content is compared with.
 enum Proof {
     Checksum(Summing, StoredChecksum),
@@ -184,8 +219,9 @@ pub(super) struct Checked<'a> {
     /// The ETag without the number of parts.
     digest: &'a str,
     proof: Proof,
-    /// Whether an ETag that does not match shows damage. With encryption, a server may make its ETags in another way.
-    pub(super) trusts_etag: bool,
+    meaning: EtagMeaning,
+    /// The MD5 of an earlier read. Content that has it again is accepted, although it does not match its ETag.
+    pub(super) earlier_md5: Option<&'a str>,
     is_proven: &'a AtomicBool,
 }
 
@@ -195,13 +231,13 @@ impl<'a> Checked<'a> {
         version: &'a SourceVersion,
         headers: &HeaderMap,
         parts: &[u64],
+        meaning: EtagMeaning,
         content: BoxStream<'a, Result<Bytes>>,
         is_proven: &'a AtomicBool,
     ) -> Self {
         let etag = version.etag.as_deref().unwrap_or_default();
         let digest = etag.split('-').next().unwrap_or_default();
-        let is_md5 = digest.len() == 32 && digest.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let is_encrypted = headers.contains_key("x-amz-server-side-encryption");
+        let is_md5 = looks_like_md5(digest);
         let is_composite = text_of(headers, "x-amz-checksum-type").is_some_and(|kind| kind == "COMPOSITE");
         let checksum = checksums_in(headers)
             .pop()
@@ -224,7 +260,8 @@ impl<'a> Checked<'a> {
             size: version.size,
             digest,
             proof,
-            trusts_etag: !is_encrypted,
+            meaning,
+            earlier_md5: None,
             is_proven,
         }
     }
@@ -263,15 +300,17 @@ impl UploadBody for Checked<'_> {
             Proof::Parts(hash) => self.digest.eq_ignore_ascii_case(&hash.end()),
             Proof::Checksum(summing, expected) => {
                 if summing.end() != expected {
-                    return Err(ImportError::Mismatch("checksum"));
+                    return Err(ImportError::OtherChecksum);
                 }
                 true
             }
         };
-        if !matches && self.trusts_etag {
-            return Err(ImportError::Mismatch(
-                "ETag. If the source's ETags are no MD5s, use --ignore-etags",
-            ));
+        let is_accepted = matches || self.meaning == EtagMeaning::Opaque || self.earlier_md5 == Some(md5);
+        if !is_accepted {
+            return Err(ImportError::OtherEtag {
+                md5: md5.to_owned(),
+                meaning: self.meaning,
+            });
         }
         self.is_proven.store(matches, Ordering::Relaxed);
         Ok(None)

@@ -37,7 +37,7 @@ use futures::future::BoxFuture;
 use minfs_client::Error;
 use minfs_client::files::{Files, TransferOptions};
 use minfs_client::proto::objects::object_keys::{is_bucket_name, key_of};
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Mutex, OnceCell, Semaphore};
 use tokio::task::JoinSet;
 
 use self::listing::Pairs;
@@ -215,7 +215,8 @@ why: "the source does not list this bucket any more, but MinFS still serves it: 
             bucket: name.to_owned(),
             has_versions: kind.versioning.is_some(),
             has_lock: kind.lock.is_some(),
-            has_encrypted: false.into(),
+            encryptions: Mutex::default(),
+            has_md5_etags: OnceCell::new(),
             vanished: Mutex::default(),
             large: Semaphore::new(LARGE_AT_ONCE),
         });

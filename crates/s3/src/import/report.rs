@@ -32,6 +32,8 @@ pub enum Event {
     Deleted(String),
     /// The source has deleted this version, but it stays here.
     Kept(String),
+    /// Something differs from the source, but needs no action.
+    Note(String),
     /// Something has not come across.
     Failed {
         /// What has not come across.
@@ -43,6 +45,19 @@ pub enum Event {
 
 pub(super) type Result<T, E = ImportError> = std::result::Result<T, E>;
 
+/// What is known about an ETag that looks like an MD5, or like the MD5 of the parts' MD5s.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum EtagMeaning {
+    /// The source documents it as that digest.
+    Digest,
+    /// It is a digest if the other ETags of its bucket are.
+    AsInBucket,
+    /// It may be a digest, whatever the other ETags are.
+    Unknown,
+    /// It is not expected to match.
+    Opaque,
+}
+
 /// Why a bucket, a setting or a version was not imported.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ImportError {
@@ -52,8 +67,14 @@ pub(super) enum ImportError {
     Store(#[from] StoreError),
     #[error("it has changed at the source while it was read: run the import again")]
     Changed,
-    #[error("its content does not match its {0}")]
-    Mismatch(&'static str),
+    #[error("its content does not match its checksum")]
+    OtherChecksum,
+    #[error("its content does not match its ETag. If the source's ETags are no MD5s, use --ignore-etags")]
+    OtherEtag {
+        /// The MD5 of the content that was read.
+        md5: String,
+        meaning: EtagMeaning,
+    },
     #[error("its copy has other {0}: --overwrite copies it again")]
     Differs(&'static str),
     #[error("{0}")]
@@ -74,7 +95,12 @@ impl ImportError {
     pub(super) fn status(&self) -> Option<u16> {
         match self {
             Self::Source(failure) => failure.status,
-            Self::Store(_) | Self::Changed | Self::Mismatch(_) | Self::Differs(_) | Self::Refused(_) => None,
+            Self::Store(_)
+            | Self::Changed
+            | Self::OtherChecksum
+            | Self::OtherEtag { .. }
+            | Self::Differs(_)
+            | Self::Refused(_) => None,
         }
     }
 
@@ -101,7 +127,8 @@ impl ImportError {
             || matches!(
                 self,
                 Self::Changed
-                    | Self::Mismatch(_)
+                    | Self::OtherChecksum
+                    | Self::OtherEtag { .. }
                     | Self::Store(StoreError::ConditionFailed | StoreError::NoSuchKey { .. })
             )
     }

@@ -1,12 +1,11 @@
 //! The options of an import, and what all work on one bucket shares.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use minfs_client::files::Files;
 use minfs_client::proto::objects::object_keys::NULL;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Mutex, OnceCell, Semaphore};
 
 use super::report::{Event, ImportError, Listener, Result};
 use super::source::{Address, Source, SourceVersion};
@@ -41,8 +40,10 @@ pub(super) struct Run {
     /// Whether the source's bucket has, or has had, versioning.
     pub(super) has_versions: bool,
     pub(super) has_lock: bool,
-    /// Whether the source encrypts any of the versions seen so far.
-    pub(super) has_encrypted: AtomicBool,
+    /// The values of `x-amz-server-side-encryption` among the versions seen so far.
+    pub(super) encryptions: Mutex<BTreeSet<String>>,
+    /// Whether the bucket's ETags are MD5s. The first version that does not match its ETag raises this question.
+    pub(super) has_md5_etags: OnceCell<bool>,
     /// The listed keys that the source did not find afterwards, each with its latest version in the listing.
     pub(super) vanished: Mutex<BTreeMap<String, SourceVersion>>,
     /// Limits the number of large transfers, and thereby the memory.

@@ -10,9 +10,10 @@ use minfs_client::proto::objects::object_keys::{NULL, stamp_of, version_id};
 use minfs_client::proto::v1::RetentionMode;
 use tokio::sync::SemaphorePermit;
 
-use super::download::{Checked, Download};
+use super::download::{Checked, Download, etag_meaning, looks_like_md5};
+use super::listing::SourceKeys;
 use super::memo::{Memo, has_own_tags, hash, marked};
-use super::report::{Event, ImportError, Result};
+use super::report::{EtagMeaning, Event, ImportError, Result};
 use super::run::Run;
 use super::source::{Address, SourceVersion, milliseconds};
 use crate::handlers::checksums::checksums_in;
@@ -36,6 +37,43 @@ const NO_RETENTION: (i32, i64) = (RetentionMode::None as i32, 0);
 
 /// A retention that ends within this many milliseconds counts as ended, because the MetaServers refuse a past date.
 const ENDING_MS: i64 = 2000;
+
+/// The number of versions that are read to find out whether a bucket's ETags are MD5s.
+const SAMPLES: usize = 5;
+
+/// The samples are the smallest versions among about this many.
+const CANDIDATES: usize = 1000;
+
+/// Returns whether any sample from the source's bucket has its MD5 as its ETag.
+async fn has_md5_etags(run: &Run) -> Result<bool> {
+    let mut listing = SourceKeys::new(&run.source, &run.bucket, run.has_versions, "");
+    let mut candidates = Vec::new();
+    while candidates.len() < CANDIDATES
+        && let Some((key, versions)) = listing.next().await?
+    {
+        candidates.extend(versions.into_iter().map(|version| (key.clone(), version)));
+    }
+    candidates.retain(|(_, version)| version.size > 0 && version.etag.as_deref().is_some_and(looks_like_md5));
+    candidates.sort_by_key(|(_, version)| version.size);
+    for (key, theirs) in candidates.iter().take(SAMPLES) {
+        let Ok(sample) = Version::new(run, key, theirs) else {
+            continue;
+        };
+        match sample.download().md5().await {
+            Ok(md5)
+                if theirs
+                    .etag
+                    .as_ref()
+                    .is_some_and(|etag| etag.eq_ignore_ascii_case(&md5)) =>
+            {
+                return Ok(true);
+            }
+            Err(error) if error.is_unanswered() => return Err(error),
+            Ok(_) | Err(_) => (),
+        }
+    }
+    Ok(false)
+}
 
 /// Returns the part of a lock that still protects its version.
 fn in_force(lock: Lock) -> Lock {
@@ -88,10 +126,9 @@ impl<'a> Version<'a> {
             tags: self.run.source.tags(&self.address, headers).await?,
             ..Attributes::default()
         };
-        self.run.has_encrypted.fetch_or(
-            headers.contains_key("x-amz-server-side-encryption"),
-            Ordering::Relaxed,
-        );
+        if let Some(algorithm) = text_of(headers, "x-amz-server-side-encryption") {
+            self.run.encryptions.lock().await.insert(algorithm);
+        }
         for name in headers.keys().map(http::HeaderName::as_str) {
             let value = || text_of(headers, name).unwrap_or_default();
             if let Some(own) = name.strip_prefix("x-amz-meta-") {
@@ -150,8 +187,37 @@ impl<'a> Version<'a> {
         expected: &WritePrecondition,
         follows_gap: bool,
     ) -> Result<(u64, String)> {
-        let Version { run, key, theirs, .. } = *self;
         let _turn = self.turn().await;
+        let first = self.store(expected, follows_gap, None).await;
+        // Where an ETag need not be a digest, a second read with the same bytes rules out damage on the way.
+        if let Err(ImportError::OtherEtag { md5, meaning }) = &first
+            && !self.is_digest(*meaning).await?
+        {
+            return self.store(expected, follows_gap, Some(md5)).await;
+        }
+        first
+    }
+
+    async fn is_digest(&self, meaning: EtagMeaning) -> Result<bool> {
+        match meaning {
+            EtagMeaning::Digest => Ok(true),
+            EtagMeaning::AsInBucket => self
+                .run
+                .has_md5_etags
+                .get_or_try_init(|| has_md5_etags(self.run))
+                .await
+                .copied(),
+            EtagMeaning::Unknown | EtagMeaning::Opaque => Ok(false),
+        }
+    }
+
+    async fn store(
+        &self,
+        expected: &WritePrecondition,
+        follows_gap: bool,
+        earlier_md5: Option<&str>,
+    ) -> Result<(u64, String)> {
+        let Version { run, key, theirs, .. } = *self;
         let parts = self.download().part_sizes().await?;
         let (headers, content) = self.download().open().await?;
         let mut attributes = self.attributes(&headers).await?;
@@ -181,8 +247,13 @@ impl<'a> Version<'a> {
         let content = content
             .inspect_ok(|piece| run.tell(Event::Passed(piece.len() as u64)))
             .boxed();
-        let mut content = Checked::new(theirs, &headers, &parts, content, &is_proven);
-        content.trusts_etag &= !run.options.ignore_etags;
+        let meaning = if run.options.ignore_etags {
+            EtagMeaning::Opaque
+        } else {
+            etag_meaning(&run.source, theirs, &headers)
+        };
+        let mut content = Checked::new(theirs, &headers, &parts, meaning, content, &is_proven);
+        content.earlier_md5 = earlier_md5;
         let object = NewObject {
             bucket: &run.bucket,
             key,

@@ -90,6 +90,8 @@ impl Tally {
             Event::Kept(what) => self.step(&mut counts.deleted_only_at_source, "keep", &what),
             Event::Unchanged => counts.unchanged += 1,
             Event::Verified => counts.verified += 1,
+            Event::Note(note) if counts.notes.contains(&note) => (),
+            Event::Note(note) => counts.notes.push(note),
             Event::Failed { what, why } => counts.failed.push(Failed { what, reason: why }),
         }
     }
