@@ -198,3 +198,32 @@ class Vendors(unittest.TestCase):
         self.imported(failed=[": encryption"])
         self.serve(Aws, Bucket([Version("a", etag=vendors.md5(b"other"), headers={SSE: "aws:kms"}), Version("b")]))
         self.assertEqual(self.imported(failed=[": encryption"])["unproven"], 1)
+
+    def test_a_key_that_may_only_list_and_get_copies_the_current_objects_and_says_what_it_cannot_see(self):
+        self.serve(Aws, versioned([Version("a", b"new", "v2"), Version("a", b"old", "v1"), Version("b", id="v3")]))
+        self.source.denied = {"versioning", "versions", "versionId", "object-lock", "tagging", "policy", "publicAccessBlock", "cors",
+                              "lifecycle", "notification", "replication", "encryption", "website", "ownershipControls", "acl"}
+        unseen = ["older versions and locks", "tags of objects", "policy", "CORS rules", "tags", "lifecycle rules", "notification",
+                  "replication", "website"]
+        self.assertEqual(self.imported("--verify", failed=[f": {name}" for name in unseen])["verified"], 2)
+        self.assertEqual(self.get("a")["Body"].read(), b"new")
+        self.source.denied = {"versions"}
+        self.assertEqual(self.imported(failed=[": older versions and locks"])["unchanged"], 2)
+        self.source.denied = set()
+        self.imported("--delete")
+        self.assertEqual((self.keys(), self.get("a")["Body"].read()), (["a", "a", "b"], b"new"))
+
+    def test_a_weaker_key_undoes_no_versions_tags_or_locks(self):
+        held = Version("a", id="v1", headers={"x-amz-object-lock-legal-hold": "ON"},
+                       settings={"tagging": "<Tagging><TagSet><Tag><Key>k</Key><Value>v</Value></Tag></TagSet></Tagging>"})
+        lock = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>"
+        self.serve(Aws, versioned([held], **{"object-lock": lock}))
+        self.source.denied = {"object-lock"}
+        self.assertEqual(self.imported(failed=[": locks"])["copied"], 1)
+        self.source.denied = set()
+        self.imported()
+        for denied, failed in [("versioning", ""), ("object-lock", ""), ("tagging", ": tags of objects")]:
+            self.source.denied = {denied}
+            self.imported("--delete", "--overwrite", failed=[failed, ": tags"] if failed else [failed])
+            got = self.get("a")
+            self.assertEqual((self.keys(), got["TagCount"], got["ObjectLockLegalHoldStatus"]), (["a"], 1, "ON"))

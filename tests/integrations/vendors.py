@@ -64,6 +64,8 @@ class Aws(http.server.ThreadingHTTPServer):
     def __init__(self, buckets):
         super().__init__(("127.0.0.1", 0), Handler)
         self.buckets, self.url, self.requests = buckets, f"http://127.0.0.1:{self.server_port}", []
+        # The subresources that the key may not read.
+        self.denied = set()
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def spell_key(self, key):
@@ -110,6 +112,8 @@ class Aws(http.server.ThreadingHTTPServer):
 
     def answer(self, request):
         """Returns the status, the headers and the body."""
+        if self.denied & request.query.keys():
+            return error(403, "AccessDenied")
         if not request.bucket:
             entries = "".join(f"<Bucket>{element('Name', name)}{element('CreationDate', TIME)}</Bucket>" for name in self.buckets)
             return 200, {}, f"<ListAllMyBucketsResult><Buckets>{entries}</Buckets></ListAllMyBucketsResult>"

@@ -63,15 +63,19 @@ pub(super) struct Kind {
     /// Whether MinIO's setting `cors_allow_origin` admits only some origins.
     limits_origins: bool,
     pub(super) lock: Option<BucketLock>,
+    /// What the key may not read.
+    hidden: Option<Hidden>,
+}
+
+/// A part of a [`Kind`] that the key may not read.
+#[derive(Clone, Copy, PartialEq)]
+enum Hidden {
+    Versions,
+    Lock,
 }
 
 impl Kind {
     pub(super) async fn read(source: &Source, bucket: &str) -> Result<Kind> {
-        #[derive(Deserialize)]
-        struct Versioning {
-            #[serde(rename = "Status")]
-            status: Option<String>,
-        }
         let address = Address::of_bucket(bucket);
         // This fails for a missing bucket on every server.
         let listing = address.with("list-type", "2").with("max-keys", "1");
@@ -89,26 +93,55 @@ impl Kind {
             excludes_keys: false,
             limits_origins: source.is_minio() && source.limits_origins(&listing).await?,
             lock: None,
+            hidden: None,
         };
-        if let Some(xml) = source.setting(&address, "versioning").await? {
-            let status = parse::<Versioning>(&xml)?
-                .status
-                .filter(|it| it == "Enabled" || it == "Suspended");
-            kind.versioning = status.map(|status| status == "Enabled");
-            kind.excludes_keys = xml.contains("<ExcludedPrefixes>") || xml.contains("<ExcludeFolders>true");
+        match kind.read_versioning(source, &address).await {
+            Err(error) if error.is_denied() => kind.hidden = Some(Hidden::Versions),
+            read => read?,
         }
-        if kind.versioning == Some(true)
-            && let Some(xml) = source.setting(&address, "object-lock").await?
-        {
-            let found: ObjectLockConfiguration = from_xml(&xml)?;
-            let default = found.rule.map(default_of).transpose()?.unwrap_or_default();
-            kind.lock = found
-                .object_lock_enabled
-                .filter(|it| it.as_str() == "Enabled")
-                .map(|_| default);
+        if kind.versioning == Some(true) {
+            match lock_of(source, &address).await {
+                Err(error) if error.is_denied() => kind.hidden = Some(Hidden::Lock),
+                lock => kind.lock = lock?,
+            }
         }
         Ok(kind)
     }
+
+    async fn read_versioning(&mut self, source: &Source, bucket: &Address) -> Result<()> {
+        #[derive(Deserialize)]
+        struct Versioning {
+            #[serde(rename = "Status")]
+            status: Option<String>,
+        }
+        let Some(xml) = source.setting(bucket, "versioning").await? else {
+            return Ok(());
+        };
+        let status = parse::<Versioning>(&xml)?.status;
+        let Some(status) = status.filter(|it| it == "Enabled" || it == "Suspended") else {
+            return Ok(());
+        };
+        // Listing the versions needs a permission of its own.
+        source
+            .text(&bucket.with("versions", "").with("max-keys", "1"))
+            .await?;
+        self.versioning = Some(status == "Enabled");
+        self.excludes_keys = xml.contains("<ExcludedPrefixes>") || xml.contains("<ExcludeFolders>true");
+        Ok(())
+    }
+}
+
+/// Returns the default retention of a bucket with object lock.
+async fn lock_of(source: &Source, bucket: &Address) -> Result<Option<BucketLock>> {
+    let Some(xml) = source.setting(bucket, "object-lock").await? else {
+        return Ok(None);
+    };
+    let found: ObjectLockConfiguration = from_xml(&xml)?;
+    let default = found.rule.map(default_of).transpose()?.unwrap_or_default();
+    Ok(found
+        .object_lock_enabled
+        .filter(|it| it.as_str() == "Enabled")
+        .map(|_| default))
 }
 
 /// The source's value of one setting.
@@ -204,13 +237,15 @@ async fn node(run: &Run) -> Result<Node> {
     }
 }
 
+fn imported_hashes(bucket: &Node) -> BTreeMap<String, u64> {
+    let json = bucket.extended.get(IMPORTED_SETTINGS);
+    json.and_then(|json| serde_json::from_slice(json).ok())
+        .unwrap_or_default()
+}
+
 async fn set(run: &Run, name: &str, setting: Setting) -> Result<()> {
     let bucket = node(run).await?;
-    let mut hashes: BTreeMap<String, u64> = bucket
-        .extended
-        .get(IMPORTED_SETTINGS)
-        .and_then(|json| serde_json::from_slice(json).ok())
-        .unwrap_or_default();
+    let mut hashes = imported_hashes(&bucket);
     let (theirs, ours) = setting.values(&bucket);
     let is_equal = hash(&theirs) == hash(&ours);
     let imported = hashes
@@ -264,6 +299,14 @@ async fn read(run: &Run, subresource: &str) -> Result<Option<String>> {
     run.source
         .setting(&Address::of_bucket(&run.bucket), subresource)
         .await
+}
+
+/// Returns whether the source has a setting that can be imported.
+async fn has_readable(run: &Run, subresource: &str) -> Result<bool> {
+    match read(run, subresource).await {
+        Err(error) if error.is_denied() => Ok(false),
+        setting => Ok(setting?.is_some()),
+    }
 }
 
 /// Returns whether `bucket` was last imported from `source`.
@@ -335,7 +378,7 @@ async fn check_own_access(run: &Run) -> Result<()> {
     // The keys that begin with a slash lie in this directory, and `like_minio` would hide them.
     let of_slash = run.session.path(&run.bucket, "");
     let hides_keys = run.source.is_minio() && run.session.client().find(&of_slash).await?.is_some();
-    if hides_keys || read(run, "policy").await?.is_some() || read(run, "lifecycle").await?.is_some() {
+    if hides_keys || has_readable(run, "policy").await? || has_readable(run, "lifecycle").await? {
         return Err(ImportError::conflict(
             "the source's settings could open, expire or hide the objects that were written",
         ));
@@ -344,6 +387,31 @@ async fn check_own_access(run: &Run) -> Result<()> {
         buckets::set_bucket(&run.session, &run.bucket, SHARED, Some(&true)).await?;
     }
     Ok(())
+}
+
+/// Reports what the key may not read. Fails if an earlier run has imported that, because this run would take the
+/// versions for deleted, or the locks for lifted.
+async fn report_hidden(run: &Run, hidden: Hidden) -> Result<()> {
+    let bucket = node(run).await?;
+    let (what, permissions, is_imported) = match hidden {
+        Hidden::Versions => (
+            "older versions and locks",
+            "s3:GetBucketVersioning and s3:ListBucketVersions",
+            imported_hashes(&bucket).contains_key("versioning"),
+        ),
+        Hidden::Lock => (
+            "locks",
+            "s3:GetBucketObjectLockConfiguration",
+            bucket.bucket_lock.is_some(),
+        ),
+    };
+    if is_imported {
+        return Err(ImportError::Refused(format!(
+            "it has {what} at MinFS, so the key needs {permissions}"
+        )));
+    }
+    let why = ImportError::Refused(format!("the key needs {permissions} to see whether it has any"));
+    run.fail(format!("{}: {what}", run.bucket), why).await
 }
 
 /// Creates the bucket, with the settings that must be in force before its objects arrive.
@@ -364,6 +432,9 @@ pub(super) async fn begin(run: &Run, kind: &Kind) -> Result<()> {
         run.tell(Event::Updated(format!("{bucket}: new bucket")));
     }
     check_own_access(run).await?;
+    if let Some(hidden) = kind.hidden {
+        report_hidden(run, hidden).await?;
+    }
     record_source(run).await?;
     set(run, "versioning", Setting::Versioning(kind.versioning)).await?;
     if kind.lock.is_some() && !options.dry_run && node(run).await?.bucket_lock.is_none() {
@@ -429,15 +500,15 @@ pub(super) async fn finish(run: &Run, kind: &Kind) -> Result<()> {
             .await?;
     }
     for (name, element, advice) in LEFT_BEHIND {
-        let is_made_up_for = stored.extended.contains_key(&format!("s3.{name}"));
-        if !is_made_up_for
-            && read(run, name)
-                .await
-                .is_ok_and(|xml| xml.is_some_and(|xml| xml.contains(element)))
-        {
-            run.fail(format!("{bucket}: {name}"), ImportError::refused(advice))
-                .await?;
+        if stored.extended.contains_key(&format!("s3.{name}")) {
+            continue;
         }
+        let why = match read(run, name).await {
+            Ok(Some(xml)) if xml.contains(element) => ImportError::refused(advice),
+            Err(error) if error.is_denied() => error,
+            Ok(_) | Err(_) => continue,
+        };
+        run.fail(format!("{bucket}: {name}"), why).await?;
     }
     Ok(())
 }

@@ -216,6 +216,7 @@ why: "the source does not list this bucket any more, but MinFS still serves it: 
             has_versions: kind.versioning.is_some(),
             has_lock: kind.lock.is_some(),
             encryptions: Mutex::default(),
+            hides_tags: false.into(),
             has_md5_etags: OnceCell::new(),
             vanished: Mutex::default(),
             large: Semaphore::new(LARGE_AT_ONCE),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use minfs_client::files::Files;
 use minfs_client::proto::objects::object_keys::NULL;
@@ -42,6 +43,8 @@ pub(super) struct Run {
     pub(super) has_lock: bool,
     /// The values of `x-amz-server-side-encryption` among the versions seen so far.
     pub(super) encryptions: Mutex<BTreeSet<String>>,
+    /// Whether the key may not read the tags of some version.
+    pub(super) hides_tags: AtomicBool,
     /// Whether the bucket's ETags are MD5s. The first version that does not match its ETag raises this question.
     pub(super) has_md5_etags: OnceCell<bool>,
     /// The listed keys that the source did not find afterwards, each with its latest version in the listing.

@@ -1,5 +1,6 @@
 //! Copies one version, keeps its tags and its lock up to date, and compares its bytes. `key` decides which to do.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Buf, Bytes};
@@ -120,12 +121,24 @@ impl<'a> Version<'a> {
             .ok()
     }
 
-    /// Returns the headers, the metadata and the tags of the version that has answered with `headers`.
+    /// Returns the tags of the version that has answered with `headers`, or `None` if the key may not read them.
+    async fn tags(&self, headers: &HeaderMap) -> Result<Option<BTreeMap<String, String>>> {
+        let run = self.run;
+        match run.source.tags(&self.address, headers).await {
+            Err(error) if error.is_denied() => {
+                if !run.hides_tags.swap(true, Ordering::Relaxed) {
+                    run.fail(format!("{}: tags of objects", run.bucket), error)
+                        .await?;
+                }
+                Ok(None)
+            }
+            tags => tags.map(Some),
+        }
+    }
+
+    /// Returns the headers and the metadata of the version that has answered with `headers`.
     async fn attributes(&self, headers: &HeaderMap) -> Result<Attributes> {
-        let mut attributes = Attributes {
-            tags: self.run.source.tags(&self.address, headers).await?,
-            ..Attributes::default()
-        };
+        let mut attributes = Attributes::default();
         if let Some(algorithm) = text_of(headers, "x-amz-server-side-encryption") {
             self.run.encryptions.lock().await.insert(algorithm);
         }
@@ -221,6 +234,7 @@ impl<'a> Version<'a> {
         let parts = self.download().part_sizes().await?;
         let (headers, content) = self.download().open().await?;
         let mut attributes = self.attributes(&headers).await?;
+        attributes.tags = self.tags(&headers).await?.unwrap_or_default();
         let mut lock = self.lock(&headers).await?;
         let memo = Memo {
             follows_gap,
@@ -291,8 +305,9 @@ impl<'a> Version<'a> {
         } = self.run;
         let headers = self.run.source.head(&self.address).await?;
         self.download().check_same(&headers)?;
-        let theirs = self.attributes(&headers).await?;
+        let mut theirs = self.attributes(&headers).await?;
         let ours = Attributes::of(node);
+        theirs.tags = self.tags(&headers).await?.unwrap_or_else(|| ours.tags.clone());
         let lock = self.change_of_lock(node, self.lock(&headers).await?)?;
         if !lock.is_none() && !options.dry_run {
             let object = self.object(stored_at(node), Find::Attributes).await?;
