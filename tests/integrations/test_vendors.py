@@ -204,7 +204,7 @@ class Vendors(unittest.TestCase):
         self.source.denied = {"versioning", "versions", "versionId", "object-lock", "tagging", "policy", "publicAccessBlock", "cors",
                               "lifecycle", "notification", "replication", "encryption", "website", "ownershipControls", "acl"}
         unseen = ["older versions and locks", "tags of objects", "policy", "CORS rules", "tags", "lifecycle rules", "notification",
-                  "replication", "website"]
+                  "replication", "website", "ACL", "ACLs of objects"]
         self.assertEqual(self.imported("--verify", failed=[f": {name}" for name in unseen])["verified"], 2)
         self.assertEqual(self.get("a")["Body"].read(), b"new")
         self.source.denied = {"versions"}
@@ -227,3 +227,30 @@ class Vendors(unittest.TestCase):
             self.imported("--delete", "--overwrite", failed=[failed, ": tags"] if failed else [failed])
             got = self.get("a")
             self.assertEqual((self.keys(), got["TagCount"], got["ObjectLockLegalHoldStatus"]), (["a"], 1, "ON"))
+
+    def test_each_acl_that_gives_others_access_is_reported(self):
+        def acl(owner, *grantees):
+            grants = "".join(
+                f'<Grant><Grantee xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance" xsi:type="Group">{grantee}</Grantee>'
+                "<Permission>READ</Permission></Grant>" for grantee in (element("ID", owner), *grantees))
+            return {"acl": f"<AccessControlPolicy><Owner><ID>{owner}</ID></Owner><AccessControlList>{grants}</AccessControlList></AccessControlPolicy>"}
+
+        everybody = element("URI", "http://acs.amazonaws.com/groups/global/AllUsers")
+        bucket = Bucket([Version("private", settings=acl("shop")), Version("delivered", settings=acl("guest", element("ID", "shop"))),
+                         Version("public", settings=acl("shop", everybody)), Version("shared", settings=acl("shop", element("ID", "anna")))],
+                        acl("shop", everybody))
+        self.serve(Aws, bucket)
+        for arguments in (["--dry-run"], [], []):
+            result = self.imported(*arguments, failed=["/public: ACL", "/shared: ACL", ": ACL"])
+            self.assertIn("READ to AllUsers", result["failed"][0]["reason"])
+        self.assertEqual(len(self.keys()), 4)
+        self.assertEqual(imports.send("GET", f"{self.site.endpoint}/{self.name}/public")[0], 403)
+
+        bucket.versions = [Version(f"more/{number}", settings=acl("shop", everybody)) for number in range(30)]
+        result = json.loads(subprocess.run(**imports.command(self.site, self.source.url), timeout=120).stdout)
+        self.assertEqual((result["dropped_acls"], len(result["failed"])), (30, 22))
+
+        bucket.settings["ownershipControls"] = element("ObjectOwnership", "BucketOwnerEnforced")
+        self.source.requests.clear()
+        self.imported()
+        self.assertEqual([one for one in self.source.requests if "acl" in one.query], [])

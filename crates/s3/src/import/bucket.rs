@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::acl;
 use super::key::has_common_version;
 use super::report::{Event, ImportError, Result};
 use super::run::Run;
@@ -455,6 +456,8 @@ pub(super) async fn begin(run: &Run, kind: &Kind) -> Result<()> {
             .map(|()| None)?,
     };
     apply(run, "policy", Ok(Setting::Access("policy", json!(policy)))).await?;
+    let own = AccessDocument::of(&node(run).await?.access).unwrap_or_default();
+    acl::report_of_bucket(run, own.acl.names_others()).await?;
     let cors = read(run, "cors")
         .await
         .and_then(|xml| xml.as_deref().map(cors_in).transpose());

@@ -20,6 +20,7 @@ use minfs_client::proto::objects::object_keys::{NULL, stamp_of};
 use minfs_client::proto::v1::{Condition, DeleteObject, ObjectVersion};
 use minfs_client::{Error, Operation, Reason};
 
+use super::acl;
 use super::listing::{Pair, Pairs, SourceKeys};
 use super::memo::{Memo, has_own_tags, record_of};
 use super::report::{Event, ImportError, Listener, Result};
@@ -279,6 +280,9 @@ impl<'a> Walk<'a> {
         self.passed.append(&mut self.ahead);
         self.placed.push(&theirs.id);
         self.has_gap = false;
+        if theirs.etag.is_some() {
+            acl::report_of_version(self.run, self.key, &theirs.id).await?;
+        }
         match stored.filter(|_| self.run.options.verify) {
             Some(stored) => Version::new(self.run, self.key, theirs)?.verify(stored).await,
             None => Ok(()),
@@ -295,6 +299,10 @@ impl<'a> Walk<'a> {
             }
             if self.run.options.verify {
                 version.verify(ours.stored).await?;
+            }
+            // Somebody has made up for the ACL if the version has one at MinFS.
+            if Attributes::of(node).acl.is_none() {
+                acl::report_of_version(self.run, self.key, &theirs.id).await?;
             }
         }
         self.run.tell(Event::Passed(theirs.size));

@@ -12,12 +12,14 @@
 //! 4. `listing`: the keys of a bucket on both sides
 //! 5. `download`: reads a version, and checks it against its ETag or checksum
 //! 6. `run`: the options, and what all work on one bucket shares
-//! 7. `version`: copies, updates and verifies one version
-//! 8. `key`: decides what to do with the versions of one key
-//! 9. `bucket`: copies the settings of a bucket
-//! 10. `grants`: translates the policies of MinIO's users
-//! 11. [`users`]: reads MinIO's export of its users
+//! 7. `acl`: reports the ACLs that stay behind
+//! 8. `version`: copies, updates and verifies one version
+//! 9. `key`: decides what to do with the versions of one key
+//! 10. `bucket`: copies the settings of a bucket
+//! 11. `grants`: translates the policies of MinIO's users
+//! 12. [`users`]: reads MinIO's export of its users
 
+mod acl;
 mod bucket;
 mod download;
 mod grants;
@@ -31,7 +33,7 @@ pub mod users;
 mod version;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures::future::BoxFuture;
 use minfs_client::Error;
@@ -216,6 +218,8 @@ why: "the source does not list this bucket any more, but MinFS still serves it: 
             has_versions: kind.versioning.is_some(),
             has_lock: kind.lock.is_some(),
             encryptions: Mutex::default(),
+            reads_acls: false.into(),
+            owner: OnceLock::new(),
             hides_tags: false.into(),
             has_md5_etags: OnceCell::new(),
             vanished: Mutex::default(),

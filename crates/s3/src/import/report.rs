@@ -32,6 +32,13 @@ pub enum Event {
     Deleted(String),
     /// The source has deleted this version, but it stays here.
     Kept(String),
+    /// The ACL of a version gives others access, and has not come across.
+    DroppedAcl {
+        /// The version.
+        what: String,
+        /// What the ACL gives to whom.
+        grants: String,
+    },
     /// Something differs from the source, but needs no action.
     Note(String),
     /// Something has not come across.

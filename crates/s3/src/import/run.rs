@@ -1,8 +1,8 @@
 //! The options of an import, and what all work on one bucket shares.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 
 use minfs_client::files::Files;
 use minfs_client::proto::objects::object_keys::NULL;
@@ -43,6 +43,10 @@ pub(super) struct Run {
     pub(super) has_lock: bool,
     /// The values of `x-amz-server-side-encryption` among the versions seen so far.
     pub(super) encryptions: Mutex<BTreeSet<String>>,
+    /// Whether the versions can have ACLs, and the key may read them.
+    pub(super) reads_acls: AtomicBool,
+    /// The id of the bucket's owner at the source.
+    pub(super) owner: OnceLock<String>,
     /// Whether the key may not read the tags of some version.
     pub(super) hides_tags: AtomicBool,
     /// Whether the bucket's ETags are MD5s. The first version that does not match its ETag raises this question.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use futures::StreamExt;
 use http::header::{ACCESS_CONTROL_ALLOW_ORIGIN, ORIGIN, VARY};
 use http::{HeaderMap, HeaderValue};
 use minfs_backup::remote::Remote;
@@ -92,6 +93,12 @@ impl Source {
 
     /// Returns the body of the answer to a `GET`.
     pub(super) async fn text(&self, address: &Address) -> Result<String> {
+        String::from_utf8(self.body(address, usize::MAX).await?)
+            .map_err(|_| ImportError::refused("the source's answer is not UTF-8"))
+    }
+
+    /// Returns the body of the answer to a `GET`, or only its beginning if it has more than `limit` bytes.
+    pub(super) async fn body(&self, address: &Address, limit: usize) -> Result<Vec<u8>> {
         for _ in 0..BREAKS {
             let (head, body) = self
                 .remote
@@ -102,9 +109,14 @@ impl Source {
             let is_minio = text_of(&head.headers, "server").is_some_and(|name| name.starts_with("MinIO"))
                 || head.headers.contains_key("x-amz-id-2") && head.headers.contains_key("x-xss-protection");
             self.is_minio.fetch_or(is_minio, Relaxed);
-            if let Ok(bytes) = body.bytes().await {
-                return String::from_utf8(bytes.into())
-                    .map_err(|_| ImportError::refused("the source's answer is not UTF-8"));
+            let mut pieces = body.bytes_stream();
+            let mut bytes = Vec::new();
+            loop {
+                match pieces.next().await {
+                    Some(Ok(piece)) if bytes.len() < limit => bytes.extend_from_slice(&piece),
+                    Some(Ok(_)) | None => return Ok(bytes),
+                    Some(Err(_)) => break,
+                }
             }
         }
         Err(ImportError::refused("the source's answer keeps breaking off"))

@@ -9,6 +9,9 @@ use crate::shared::failure::Exit;
 use crate::shared::terminal::output::{Output, Raw, amount, counted, printable};
 use crate::shared::terminal::progress::Progress;
 
+/// The result names this many dropped ACLs. If every object has one, they would bury all other failures.
+const NAMED_ACLS: u64 = 20;
+
 #[derive(Serialize, PartialEq, Eq, PartialOrd, Ord)]
 struct Failed {
     what: String,
@@ -27,6 +30,7 @@ struct Counts {
     verified: u64,
     deleted: u64,
     deleted_only_at_source: u64,
+    dropped_acls: u64,
     failed: Vec<Failed>,
     notes: Vec<String>,
 }
@@ -88,6 +92,15 @@ impl Tally {
             Event::Updated(what) => self.step(&mut counts.updated, "update", &what),
             Event::Deleted(what) => self.step(&mut counts.deleted, "delete", &what),
             Event::Kept(what) => self.step(&mut counts.deleted_only_at_source, "keep", &what),
+            Event::DroppedAcl { what, grants } => {
+                self.step(&mut counts.dropped_acls, "drop the ACL of", &what);
+                if counts.dropped_acls <= NAMED_ACLS {
+                    counts.failed.push(Failed {
+                        what: format!("{what}: ACL"),
+                        reason: format!("it gives {grants}: use `minfs public`, a policy or grants"),
+                    });
+                }
+            }
             Event::Unchanged => counts.unchanged += 1,
             Event::Verified => counts.verified += 1,
             Event::Note(note) if counts.notes.contains(&note) => (),
@@ -102,6 +115,15 @@ impl Tally {
         counts.failed.sort();
         counts.failed.dedup();
         let versions = |count| counted(count, "object or version", "objects and versions");
+        if counts.dropped_acls > NAMED_ACLS {
+            counts.failed.push(Failed {
+                what: "further ACLs".to_owned(),
+                reason: format!(
+                    "--verbose names all {} that have one",
+                    versions(counts.dropped_acls)
+                ),
+            });
+        }
         if counts.unproven > 0 {
             counts.notes.push(format!(
                 "no ETag or checksum could prove {}: --verify compares the bytes",
