@@ -254,3 +254,15 @@ class Vendors(unittest.TestCase):
         self.source.requests.clear()
         self.imported()
         self.assertEqual([one for one in self.source.requests if "acl" in one.query], [])
+
+    def test_a_folder_that_was_renamed_at_minfs_is_not_copied_again(self):
+        for bucket in (Bucket([Version("in/a")]), versioned([Version("in/a", id="v1")])):
+            self.serve(Aws, bucket)
+            self.imported()
+            self.site.minfs("mv", f"/{self.name}/in", f"/{self.name}/kept")
+            bucket.versions.append(Version("new"))
+            self.assertIn("renamed", self.imported("--delete", failed=["/in/a"])["failed"][0]["reason"])
+            self.assertEqual(self.keys(), ["kept/a", "new"])
+            self.imported("--overwrite")
+            self.imported()
+            self.assertEqual(self.keys(), ["in/a", "kept/a", "new"])

@@ -21,8 +21,8 @@ use minfs_client::proto::v1::{Condition, DeleteObject, ObjectVersion};
 use minfs_client::{Error, Operation, Reason};
 
 use super::acl;
-use super::listing::{Pair, Pairs, SourceKeys};
-use super::memo::{Memo, has_own_tags, record_of};
+use super::listing::{Pair, Pairs, SourceKeys, renamed_keys};
+use super::memo::{Memo, has_own_tags, hash, record_of};
 use super::report::{Event, ImportError, Listener, Result};
 use super::run::Run;
 use super::source::SourceVersion;
@@ -108,6 +108,14 @@ async fn attempt(run: &Run, pair: &mut Pair, listed: Option<&SourceVersion>, is_
     }
     if let Some(listed) = listed.filter(|_| theirs.is_empty()) {
         run.vanished.lock().await.insert(key.clone(), listed.clone());
+    }
+    if ours.is_empty() && !theirs.is_empty() && !run.options.overwrite {
+        let renamed = run
+            .renamed
+            .get_or_try_init(|| renamed_keys(&run.session, &run.bucket));
+        if renamed.await?.contains(&hash(key)) {
+            return Err(ImportError::conflict("its folder was renamed"));
+        }
     }
     let mut walk = Walk::new(run, key, ours);
     let mut failures = Vec::new();

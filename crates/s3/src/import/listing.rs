@@ -11,7 +11,7 @@ use minfs_client::proto::v1::ObjectVersion;
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 
-use super::memo::record_of;
+use super::memo::{former_key, record_of};
 use super::report::{Event, ImportError, Listener, Result};
 use super::source::{Address, Source, SourceVersion, milliseconds, parse};
 use crate::store::error::StoreError;
@@ -256,7 +256,21 @@ struct OwnKeys<'a> {
     versions: VecDeque<ObjectVersion>,
 }
 
-impl OwnKeys<'_> {
+impl<'a> OwnKeys<'a> {
+    fn new(session: &'a Session, bucket: &'a str) -> Self {
+        let first_page = ListParameters {
+            limit: 1000,
+            with_all_attributes: true,
+            ..ListParameters::default()
+        };
+        OwnKeys {
+            session,
+            bucket,
+            next_page: Some(first_page),
+            versions: VecDeque::new(),
+        }
+    }
+
     async fn peek(&mut self) -> Result<Option<&str>> {
         while self.versions.is_empty()
             && let Some(wanted) = self.next_page.take()
@@ -280,6 +294,17 @@ impl OwnKeys<'_> {
         }
         Ok(versions)
     }
+}
+
+/// Returns the hashes of the keys whose imported versions lie in a renamed folder of the cluster's bucket.
+pub(super) async fn renamed_keys(session: &Session, bucket: &str) -> Result<HashSet<String>> {
+    let mut ours = OwnKeys::new(session, bucket);
+    let mut hashes = HashSet::new();
+    while ours.peek().await?.is_some() {
+        hashes.extend(ours.versions.iter().filter_map(former_key).map(str::to_owned));
+        ours.versions.clear();
+    }
+    Ok(hashes)
 }
 
 /// A key, with what the listings have shown of it. `None` means that this side is unknown.
@@ -313,19 +338,9 @@ impl<'a> Pairs<'a> {
         has_versions: bool,
         named: BTreeSet<String>,
     ) -> Self {
-        let first_page = ListParameters {
-            limit: 1000,
-            with_all_attributes: true,
-            ..ListParameters::default()
-        };
         Pairs {
             theirs: SourceKeys::new(source, bucket, has_versions, ""),
-            ours: OwnKeys {
-                session,
-                bucket,
-                next_page: Some(first_page),
-                versions: VecDeque::new(),
-            },
+            ours: OwnKeys::new(session, bucket),
             waiting: None,
             reached: String::new(),
             passed: BTreeSet::new(),

@@ -86,9 +86,18 @@ pub(super) fn has_own_tags(node: &Node) -> bool {
 /// Returns the origin of a version or a delete marker in the cluster. Returns `None` if it was not imported, or if the
 /// rename of a folder has given it another key.
 pub(super) fn record_of(version: &ObjectVersion) -> Option<Imported<'_>> {
-    let record = match &version.node {
+    any_record_of(version).filter(|record| record.memo.split(',').nth(3) == Some(&hash(&version.key)))
+}
+
+/// Returns the [`hash`] of the key under which a version was imported, if the rename of a folder has given it another.
+pub(super) fn former_key(version: &ObjectVersion) -> Option<&str> {
+    let imported_key = any_record_of(version)?.memo.split(',').nth(3)?;
+    (imported_key != hash(&version.key)).then_some(imported_key)
+}
+
+fn any_record_of(version: &ObjectVersion) -> Option<Imported<'_>> {
+    match &version.node {
         Some(node) => imported(node),
         None => Imported::parse(&version.imported, version.stored),
-    };
-    record.filter(|record| record.memo.split(',').nth(3) == Some(&hash(&version.key)))
+    }
 }

@@ -222,6 +222,7 @@ why: "the source does not list this bucket any more, but MinFS still serves it: 
             owner: OnceLock::new(),
             hides_tags: false.into(),
             has_md5_etags: OnceCell::new(),
+            renamed: OnceCell::new(),
             vanished: Mutex::default(),
             large: Semaphore::new(LARGE_AT_ONCE),
         });

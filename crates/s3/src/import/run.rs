@@ -1,6 +1,6 @@
 //! The options of an import, and what all work on one bucket shares.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
@@ -51,6 +51,8 @@ pub(super) struct Run {
     pub(super) hides_tags: AtomicBool,
     /// Whether the bucket's ETags are MD5s. The first version that does not match its ETag raises this question.
     pub(super) has_md5_etags: OnceCell<bool>,
+    /// The hashes of the keys whose folder was renamed at MinFS. The first key that the cluster lacks needs them.
+    pub(super) renamed: OnceCell<HashSet<String>>,
     /// The listed keys that the source did not find afterwards, each with its latest version in the listing.
     pub(super) vanished: Mutex<BTreeMap<String, SourceVersion>>,
     /// Limits the number of large transfers, and thereby the memory.
