@@ -9,7 +9,7 @@ import unittest
 
 import imports
 import vendors
-from sites import NUMBERS, Server, mount
+from sites import NUMBERS, Server, mount, saved, servers
 from vendors import Aws, Bucket, Version, element, versioned
 
 SSE = "x-amz-server-side-encryption"
@@ -266,3 +266,29 @@ class Vendors(unittest.TestCase):
             self.imported("--overwrite")
             self.imported()
             self.assertEqual(self.keys(), ["in/a", "kept/a", "new"])
+
+    def test_a_web_identity_token_goes_only_to_the_endpoint_that_is_named(self):
+        class WithSts(Aws):
+            def answer(self, request):
+                if request.method != "POST":
+                    return super().answer(request) if "=OF-STS/" in request.headers["Authorization"] else vendors.error(403, "InvalidAccessKeyId")
+                keys = {"AccessKeyId": "OF-STS", "SecretAccessKey": "s", "SessionToken": "t", "Expiration": "2999-01-01T00:00:00Z"}
+                text = "".join(element(*one) for one in keys.items())
+                return 200, {}, f"<R><AssumeRoleWithWebIdentityResult><Credentials>{text}</Credentials></AssumeRoleWithWebIdentityResult></R>"
+
+        def run(*arguments, **endpoints):
+            self.source.requests.clear()
+            pod = {"HOME": servers.local_tree({}), "AWS_WEB_IDENTITY_TOKEN_FILE": saved("of-the-pod"), "AWS_ROLE_ARN": "arn:aws:iam::0:role/a"}
+            done = subprocess.run([servers.PROGRAMS / "minfs", *self.site.options, *arguments], env=pod | endpoints,
+                                  capture_output=True, text=True, timeout=120)
+            return done, [one.query["WebIdentityToken"] for one in self.source.requests if one.method == "POST"]
+
+        self.serve(WithSts, Bucket([Version("a")]))
+        for arguments in (["import", self.source.url], ["backup", "list", f"s3://{self.name}/site"]):
+            done, tokens = run(*arguments, AWS_ENDPOINT_URL=self.source.url)
+            self.assertEqual(set(tokens), {"of-the-pod"}, done)
+            self.assertIn("=OF-STS/", self.source.requests[-1].headers["Authorization"])
+            done, _ = run(*arguments, AWS_ENDPOINT_URL_S3=self.source.url)
+            self.assertIn("set AWS_ENDPOINT_URL_STS", done.stderr)
+            self.assertEqual(self.source.requests, [])
+        self.assertEqual(self.keys(), ["a"])

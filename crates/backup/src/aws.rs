@@ -5,6 +5,8 @@
 //! the shared files, and queries the EC2 metadata service whenever it finds no credentials.
 //!
 //! Invariant: the library always gets complete credentials, unless the operator has allowed that service.
+//!
+//! Invariant: a web identity token goes to AWS only if the operator has named no other vendor's endpoint.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -12,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use minfs_input::text_file;
+use reqwest::Url;
 use serde::Deserialize;
 
 /// Settings or environment variables, by name.
@@ -21,6 +24,7 @@ pub(crate) const KEY: &str = "AWS_ACCESS_KEY_ID";
 pub(crate) const SECRET: &str = "AWS_SECRET_ACCESS_KEY";
 pub(crate) const TOKEN: &str = "AWS_SESSION_TOKEN";
 pub(crate) const EXPIRATION: &str = "AWS_CREDENTIAL_EXPIRATION";
+pub(crate) const STS: &str = "AWS_ENDPOINT_URL_STS";
 const WEB_IDENTITY: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
 const ROLE: &str = "AWS_ROLE_ARN";
 const CONTAINER: &str = "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI";
@@ -66,6 +70,12 @@ pub(crate) fn settings(mut environment: Values) -> Result<Values, String> {
             None => check_service(&environment, &profile)?,
         }
     }
+    if environment.contains_key(WEB_IDENTITY)
+        && !environment.contains_key(KEY)
+        && let Some(endpoint) = sts_endpoint(&environment, &profile)?
+    {
+        environment.insert(STS.to_owned(), endpoint);
+    }
     let endpoints = ["AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT"];
     let metadata = ["AWS_METADATA_ENDPOINT"];
     let service = environment.remove("AWS_EC2_METADATA_SERVICE_ENDPOINT");
@@ -84,6 +94,53 @@ pub(crate) fn settings(mut environment: Values) -> Result<Values, String> {
         }
     }
     Ok(environment)
+}
+
+/// Returns the endpoint that exchanges the web identity token, or `None` for that of AWS. As in AWS's SDKs, the endpoint
+/// for all services applies to STS, too. The library knows only [`STS`].
+///
+/// # Errors
+/// Fails if only S3 has another vendor's endpoint. Keys from AWS would not work there, and that server may not be meant
+/// to see the token.
+fn sts_endpoint(environment: &Values, profile: &Profile) -> Result<Option<String>, String> {
+    let variable = |name: &str| environment.get(name).cloned();
+    let is_foreign = |url: &String| !is_of_aws(url);
+    let named = variable(STS)
+        .or_else(|| variable("AWS_ENDPOINT_URL").filter(is_foreign))
+        .or_else(|| profile.get("sts.endpoint_url"));
+    if named.is_some() {
+        return Ok(named);
+    }
+    if !environment.contains_key("AWS_ENDPOINT_URL")
+        && let Some(url) = profile.get("endpoint_url").filter(is_foreign)
+    {
+        return Ok(Some(url));
+    }
+    let of_s3 = variable("AWS_ENDPOINT_URL_S3")
+        .or_else(|| variable("AWS_ENDPOINT"))
+        .or_else(|| variable("AWS_ENDPOINT_URL"))
+        .or_else(|| profile.get("s3.endpoint_url"));
+    match of_s3.filter(is_foreign) {
+        Some(url) => Err(format!(
+            "{url} is not AWS, and no endpoint is named for the token in {WEB_IDENTITY}: set {STS}, or use {KEY} and {SECRET}"
+        )),
+        None => Ok(None),
+    }
+}
+
+fn is_of_aws(url: &str) -> bool {
+    let Ok(url) = Url::parse(url) else {
+        return false;
+    };
+    let host = url.host_str().unwrap_or_default();
+    // Anybody can run a server under other names of these domains, for example behind a load balancer.
+    let is_s3 = host
+        .split('.')
+        .any(|label| label == "s3" || label.starts_with("s3-"));
+    is_s3
+        && [".amazonaws.com", ".amazonaws.com.cn"]
+            .iter()
+            .any(|domain| host.ends_with(domain))
 }
 
 /// The key and the endpoint that the AWS CLI would use.
@@ -315,6 +372,10 @@ aws_access_key_id = H
 [profile fails]
 credential_process = exit 3
 [profile none]
+[profile pod]
+web_identity_token_file = /token
+role_arn = arn:aws:iam::1:role/a
+endpoint_url = https://profile
 "#;
 
     /// Returns the settings that result from these environment variables and the test's AWS files, formatted as
@@ -360,6 +421,40 @@ credential_process = exit 3
         ] {
             assert_eq!(with(variables).as_deref(), Ok(expected));
         }
+    }
+
+    #[test]
+    fn a_token_goes_to_aws_only_if_no_other_endpoint_is_named() {
+        let sts = |variables: &[(&str, &str)]| {
+            let found = with(&[&[(WEB_IDENTITY, "/token"), (ROLE, "role")], variables].concat())?;
+            let endpoint = found
+                .split(' ')
+                .find_map(|it| it.strip_prefix("ENDPOINT_URL_STS="));
+            Ok::<_, String>(endpoint.unwrap_or("AWS").to_owned())
+        };
+        let all = ("AWS_ENDPOINT_URL", "https://all");
+        let only_s3 = ("AWS_ENDPOINT_URL_S3", "https://s3");
+        let pod = ("AWS_PROFILE", "pod");
+        for (variables, expected) in [
+            (&[][..], "AWS"),
+            (
+                &[("AWS_ENDPOINT_URL", "https://s3.eu-west-1.amazonaws.com")],
+                "AWS",
+            ),
+            (&[all, only_s3, pod], "https://all"),
+            (&[all, (STS, "https://sts")], "https://sts"),
+            (&[pod], "https://profile"),
+        ] {
+            assert_eq!(sts(variables).as_deref(), Ok(expected), "{variables:?}");
+        }
+        for variable in [
+            only_s3,
+            ("AWS_ENDPOINT", "https://minio.elb.amazonaws.com"),
+            ("AWS_PROFILE", "other"),
+        ] {
+            assert!(sts(&[variable]).unwrap_err().contains(STS), "{variable:?}");
+        }
+        assert!(with(&[pod]).unwrap().contains("ENDPOINT_URL_STS=https://profile"));
     }
 
     #[test]

@@ -23,6 +23,8 @@ use object_store::{Certificate, ClientConfigKey, ClientOptions};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::aws::{STS, Values};
+
 /// A request fails if no data is transferred for this long.
 const SILENCE: Duration = Duration::from_secs(30);
 
@@ -60,14 +62,20 @@ pub(crate) const LARGE_BODY: usize = 32 << 10;
 pub(crate) struct Connector {
     /// The content of the file that `AWS_CA_BUNDLE` names.
     bundle: Option<Vec<u8>>,
+    /// Whether the operator has named an STS endpoint without TLS. The library would refuse it, unlike AWS's SDKs.
+    has_plain_sts: bool,
 }
 
 impl Connector {
     /// # Errors
     /// Fails if the CA file cannot be read, or contains no certificate.
-    pub fn new(bundle: Option<&String>) -> Result<Connector, String> {
-        let Some(path) = bundle else {
-            return Ok(Connector { bundle: None });
+    pub fn new(settings: &Values) -> Result<Connector, String> {
+        let has_plain_sts = settings.get(STS).is_some_and(|url| url.starts_with("http://"));
+        let Some(path) = settings.get("AWS_CA_BUNDLE") else {
+            return Ok(Connector {
+                bundle: None,
+                has_plain_sts,
+            });
         };
         let problem = |what: &dyn std::fmt::Display| format!("{path} (AWS_CA_BUNDLE): {what}");
         let text = std::fs::read(path).map_err(|error| problem(&error))?;
@@ -76,7 +84,10 @@ impl Connector {
         if certificates.is_empty() {
             return Err(problem(&"it has no CA certificate"));
         }
-        Ok(Connector { bundle: Some(text) })
+        Ok(Connector {
+            bundle: Some(text),
+            has_plain_sts,
+        })
     }
 
     pub fn options(&self) -> ClientOptions {
@@ -133,6 +144,8 @@ fn of_s3(error: impl Into<Box<dyn Error + Send + Sync>>) -> object_store::Error 
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let with_http = options.clone().with_allow_http(true);
+        let options = if self.has_plain_sts { &with_http } else { options };
         Ok(HttpClient::new(Service {
             library: self.for_requests(options)?,
             uploads: self.builder(options).map_err(of_s3)?.build().map_err(of_s3)?,

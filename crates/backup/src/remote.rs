@@ -172,9 +172,9 @@ impl Remote {
              AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
         )?;
         let url = url.origin().ascii_serialization();
-        let environment = aws::environment();
-        let mut settings = aws::settings(environment.clone())?;
-        settings.insert("AWS_ENDPOINT_URL_S3".to_owned(), url.clone());
+        let mut environment = aws::environment();
+        environment.insert("AWS_ENDPOINT_URL_S3".to_owned(), url.clone());
+        let settings = aws::settings(environment.clone())?;
         // The library panics if it cannot put one of these into a header.
         for name in [aws::KEY, aws::TOKEN, "AWS_REGION", "AWS_DEFAULT_REGION"] {
             if settings.get(name).is_some_and(|value| !is_header_text(value)) {
@@ -188,7 +188,7 @@ impl Remote {
             builder = builder.with_credentials(renewed.clone());
         }
         let credentials = connect(builder, &settings)?.credentials().clone();
-        let connector = Connector::new(settings.get("AWS_CA_BUNDLE"))?;
+        let connector = Connector::new(&settings)?;
         let mut options = connector.options().with_allow_invalid_certificates(is_insecure);
         if url.starts_with("http://") {
             options = options.with_allow_http(true).with_no_system_certificates(true);

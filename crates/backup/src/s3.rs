@@ -217,7 +217,7 @@ pub(crate) fn connect(builder: AmazonS3Builder, settings: &Values) -> Result<Ama
     // takes minutes to build.
     #[expect(deprecated)]
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let connector = Connector::new(settings.get("AWS_CA_BUNDLE"))?;
+    let connector = Connector::new(settings)?;
     let mut builder = builder
         .with_client_options(connector.options())
         .with_http_connector(connector);
