@@ -62,8 +62,9 @@ pub(super) struct SourceKeys<'a> {
     keys: BTreeMap<String, Vec<(bool, SourceVersion)>>,
     /// The key of which the next page may have further versions.
     open_key: Option<String>,
-    /// The key after which the next page begins.
+    /// The key and the version after which the next page begins.
     key_marker: String,
+    version_marker: String,
     has_versions: bool,
     /// The bytes that were listed since the caller has last reset this count.
     listed_bytes: u64,
@@ -86,6 +87,7 @@ impl<'a> SourceKeys<'a> {
             keys: BTreeMap::new(),
             open_key: None,
             key_marker: String::new(),
+            version_marker: String::new(),
             has_versions,
             listed_bytes: 0,
         }
@@ -184,12 +186,13 @@ impl<'a> SourceKeys<'a> {
     fn continue_after(&mut self, end: &PageEnd) {
         let mut next = self.first_page.clone();
         if self.has_versions {
-            if let Some((key, id)) = end.position(&self.key_marker) {
+            if let Some((key, id)) = end.position(&self.key_marker, &self.version_marker) {
                 next = next.with("key-marker", key);
                 if !id.is_empty() {
                     next = next.with("version-id-marker", id);
                 }
                 self.key_marker = key.to_owned();
+                self.version_marker = id.to_owned();
             }
         } else if !end.token.is_empty() {
             next = next.with("continuation-token", &end.token);
@@ -219,16 +222,19 @@ struct PageEnd {
 }
 
 impl PageEnd {
-    /// Returns the key and the version id after which a listing of versions goes on. The page has begun after the key
-    /// `previous`. Where the marker can be read in two ways, the result may repeat versions, but never skips one.
-    fn position(&self, previous: &str) -> Option<(&str, &str)> {
+    /// Returns the key and the version id after which a listing of versions goes on. The arguments are those after which
+    /// this page has begun. Where the marker can be read in two ways, the result may repeat versions, but never skips one.
+    fn position(&self, previous_key: &str, previous_id: &str) -> Option<(&str, &str)> {
         // MinIO appends the name of its cached listing to the key.
         if self.decoded_marker.contains("[minio_cache:") {
             return Some((&self.decoded_marker, &self.version_marker));
         }
         let spellings = [self.literal_marker.as_str(), self.decoded_marker.as_str()].into_iter();
         let Some((last_key, last_id)) = self.listed.last_key_value() else {
-            let earliest = spellings.filter(|key| *key > previous).min()?;
+            let is_further = |key: &&str| {
+                *key > previous_key || *key == previous_key && self.version_marker != previous_id
+            };
+            let earliest = spellings.filter(is_further).min()?;
             return Some((earliest, &self.version_marker));
         };
         match spellings.filter(|key| self.listed.contains_key(*key)).max() {
