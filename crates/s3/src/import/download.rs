@@ -15,7 +15,7 @@ use minfs_backup::remote::Response;
 use minfs_client::files::Files;
 use minfs_security::hex;
 
-use super::report::{ImportError, Result};
+use super::report::{EtagMeaning, ImportError, Result};
 use super::source::{Address, BREAKS, Source, SourceVersion, etag_in, length_of};
 use crate::handlers::checksums::checksums_in;
 use crate::handlers::fields::text_of;
@@ -25,6 +25,9 @@ use crate::store::checksums::{StoredChecksum, Summing};
 
 /// The number of parts whose sizes are asked for at once.
 const PARTS_AT_ONCE: usize = 8;
+
+/// The values of `Content-Encoding` that a server may decode, unless the request accepts them.
+const ENCODINGS: [&str; 3] = ["gzip", "br", "zstd"];
 
 /// One version at the source, and the way to it.
 #[derive(Clone, Copy)]
@@ -47,8 +50,9 @@ impl<'a> Download<'a> {
         }
     }
 
-    async fn request(self, offset: u64) -> Result<Response> {
+    async fn request(self, offset: u64, encoding: Option<&'static str>) -> Result<Response> {
         let mut headers = HeaderMap::new();
+        headers.extend(encoding.map(|name| (header::ACCEPT_ENCODING, HeaderValue::from_static(name))));
         headers.insert("x-amz-checksum-mode", HeaderValue::from_static("ENABLED"));
         if offset > 0 {
             headers.extend(
@@ -66,9 +70,29 @@ impl<'a> Download<'a> {
         Ok(response)
     }
 
+    /// Asks for the bytes as they are stored. Also returns the encoding that the request had to accept for that.
+    ///
+    /// R2 and Google Cloud Storage decompress an object unless the request accepts its encoding. But a proxy may
+    /// compress any object if the request accepts that. The listed size shows which answer has the stored bytes.
+    async fn request_stored(self) -> Result<(Response, Option<&'static str>)> {
+        let has_size = |response: &Response| length_of(response.headers()) == Some(self.version.size);
+        let plain = self.request(0, None).await?;
+        if has_size(&plain) {
+            return Ok((plain, None));
+        }
+        for encoding in ENCODINGS {
+            let encoded = self.request(0, Some(encoding)).await?;
+            if has_size(&encoded) {
+                return Ok((encoded, Some(encoding)));
+            }
+        }
+        Ok((plain, None))
+    }
+
     /// Returns the headers and the content. If the connection breaks, the stream asks for the rest.
     pub(super) async fn open(self) -> Result<(HeaderMap, BoxStream<'a, Result<Bytes>>)> {
-        let (head, body) = self.request(0).await?.into_parts();
+        let (response, encoding) = self.request_stored().await?;
+        let (head, body) = response.into_parts();
         let content = stream::try_unfold((body.bytes_stream(), 0), move |(mut body, offset)| async move {
             for _ in 0..BREAKS {
                 match body.next().await {
@@ -78,7 +102,7 @@ impl<'a> Download<'a> {
                         return Ok(Some((piece, (body, offset + length))));
                     }
                     _ if offset >= self.version.size => return Ok(None),
-                    _ => body = self.request(offset).await?.into_body().bytes_stream(),
+                    _ => body = self.request(offset, encoding).await?.into_body().bytes_stream(),
                 }
             }
             Err(ImportError::Refused(format!(
@@ -86,6 +110,16 @@ impl<'a> Download<'a> {
             )))
         });
         Ok((head.headers, content.boxed()))
+    }
+
+    /// Reads the content, and returns its MD5.
+    pub(super) async fn md5(self) -> Result<String> {
+        let (_, mut content) = self.open().await?;
+        let mut md5 = Md5::new();
+        while let Some(piece) = content.try_next().await? {
+            md5.update(&piece);
+        }
+        Ok(hex(&md5.finalize()))
     }
 
     /// Returns the sizes of the parts of a multipart upload. The list is empty if the source does not tell them.
@@ -145,6 +179,31 @@ impl PartsHash {
     }
 }
 
+/// Returns whether `text` has the form of an MD5.
+pub(super) fn looks_like_md5(text: &str) -> bool {
+    text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Returns what the `headers` of a version say about its ETag.
+pub(super) fn etag_meaning(source: &Source, version: &SourceVersion, headers: &HeaderMap) -> EtagMeaning {
+    let has = |name: &str, value: &str| headers.get(name).is_some_and(|found| found == value);
+    let is_sse_s3 = has("x-amz-server-side-encryption", "AES256");
+    let is_kms = headers.contains_key("x-amz-server-side-encryption") && !is_sse_s3;
+    let is_directory_bucket = has("x-amz-storage-class", "EXPRESS_ONEZONE");
+    let is_multipart = version.etag.as_ref().is_some_and(|etag| etag.contains('-'));
+    if is_kms || is_directory_bucket || is_sse_s3 && source.is_minio() {
+        // MinIO can derive the ETag from the encrypted bytes.
+        EtagMeaning::Opaque
+    } else if has("server", "AmazonS3") || is_sse_s3 && !is_multipart {
+        EtagMeaning::Digest
+    } else if is_multipart {
+        // Servers, MinFS among them, give this form to the objects whose MD5 they do not know.
+        EtagMeaning::Unknown
+    } else {
+        EtagMeaning::AsInBucket
+    }
+}
+
 /// What the content is compared with.
 enum Proof {
     Checksum(Summing, StoredChecksum),
@@ -160,8 +219,9 @@ pub(super) struct Checked<'a> {
     /// The ETag without the number of parts.
     digest: &'a str,
     proof: Proof,
-    /// Whether an ETag that does not match shows damage. With encryption, a server may make its ETags in another way.
-    pub(super) trusts_etag: bool,
+    meaning: EtagMeaning,
+    /// The MD5 of an earlier read. Content that has it again is accepted, although it does not match its ETag.
+    pub(super) earlier_md5: Option<&'a str>,
     is_proven: &'a AtomicBool,
 }
 
@@ -171,13 +231,13 @@ impl<'a> Checked<'a> {
         version: &'a SourceVersion,
         headers: &HeaderMap,
         parts: &[u64],
+        meaning: EtagMeaning,
         content: BoxStream<'a, Result<Bytes>>,
         is_proven: &'a AtomicBool,
     ) -> Self {
         let etag = version.etag.as_deref().unwrap_or_default();
         let digest = etag.split('-').next().unwrap_or_default();
-        let is_md5 = digest.len() == 32 && digest.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let is_encrypted = headers.contains_key("x-amz-server-side-encryption");
+        let is_md5 = looks_like_md5(digest);
         let is_composite = text_of(headers, "x-amz-checksum-type").is_some_and(|kind| kind == "COMPOSITE");
         let checksum = checksums_in(headers)
             .pop()
@@ -200,7 +260,8 @@ impl<'a> Checked<'a> {
             size: version.size,
             digest,
             proof,
-            trusts_etag: !is_encrypted,
+            meaning,
+            earlier_md5: None,
             is_proven,
         }
     }
@@ -239,15 +300,17 @@ impl UploadBody for Checked<'_> {
             Proof::Parts(hash) => self.digest.eq_ignore_ascii_case(&hash.end()),
             Proof::Checksum(summing, expected) => {
                 if summing.end() != expected {
-                    return Err(ImportError::Mismatch("checksum"));
+                    return Err(ImportError::OtherChecksum);
                 }
                 true
             }
         };
-        if !matches && self.trusts_etag {
-            return Err(ImportError::Mismatch(
-                "ETag. If the source's ETags are no MD5s, use --ignore-etags",
-            ));
+        let is_accepted = matches || self.meaning == EtagMeaning::Opaque || self.earlier_md5 == Some(md5);
+        if !is_accepted {
+            return Err(ImportError::OtherEtag {
+                md5: md5.to_owned(),
+                meaning: self.meaning,
+            });
         }
         self.is_proven.store(matches, Ordering::Relaxed);
         Ok(None)

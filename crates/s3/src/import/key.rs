@@ -20,8 +20,9 @@ use minfs_client::proto::objects::object_keys::{NULL, stamp_of};
 use minfs_client::proto::v1::{Condition, DeleteObject, ObjectVersion};
 use minfs_client::{Error, Operation, Reason};
 
-use super::listing::{Pair, Pairs, SourceKeys};
-use super::memo::{Memo, has_own_tags, record_of};
+use super::acl;
+use super::listing::{Pair, Pairs, SourceKeys, renamed_keys};
+use super::memo::{Memo, has_own_tags, hash, record_of};
 use super::report::{Event, ImportError, Listener, Result};
 use super::run::Run;
 use super::source::SourceVersion;
@@ -39,10 +40,11 @@ const ATTEMPTS: usize = 4;
 /// Imports one key, and reports what happens to each of its versions. Fails only if the run must end.
 pub(super) fn import(run: Arc<Run>, mut pair: Pair) -> BoxFuture<'static, Result<()>> {
     Box::pin(async move {
+        let listed = pair.theirs.iter().flatten().next_back().cloned();
         let mut left = ATTEMPTS;
         loop {
             left -= 1;
-            match attempt(&run, &mut pair, left == 0).await {
+            match attempt(&run, &mut pair, listed.as_ref(), left == 0).await {
                 Err(error) if error.may_pass() && left > 0 => (),
                 Err(error) => return run.fail(run.name(&pair.key, NULL), error).await,
                 Ok(()) => return Ok(()),
@@ -70,7 +72,25 @@ pub(super) async fn has_common_version(run: &Run) -> Result<bool> {
     Ok(false)
 }
 
-async fn attempt(run: &Run, pair: &mut Pair, is_last: bool) -> Result<()> {
+/// Reports the keys that the source still lists, although it did not find them. They were not deleted meanwhile: the
+/// listing spells them in a way that the source does not understand.
+pub(super) async fn report_unreadable(run: &Run) -> Result<()> {
+    let vanished = std::mem::take(&mut *run.vanished.lock().await);
+    if vanished.is_empty() {
+        return Ok(());
+    }
+    let mut listing = SourceKeys::new(&run.source, &run.bucket, run.has_versions, "");
+    while let Some((key, versions)) = listing.next().await? {
+        if vanished.get(&key).is_some_and(|listed| versions.contains(listed)) {
+            let why = ImportError::refused("the source lists this key, but does not find it");
+            run.fail(run.name(&key, NULL), why).await?;
+        }
+    }
+    Ok(())
+}
+
+/// `listed` is the latest version of the key in the listing of the whole bucket.
+async fn attempt(run: &Run, pair: &mut Pair, listed: Option<&SourceVersion>, is_last: bool) -> Result<()> {
     let key = &pair.key;
     let theirs = match pair.theirs.take() {
         Some(listed) => listed,
@@ -85,6 +105,17 @@ async fn attempt(run: &Run, pair: &mut Pair, is_last: bool) -> Result<()> {
     };
     if theirs.is_empty() && ours.is_empty() && pair.is_named {
         return Err(ImportError::refused("the source has no such object"));
+    }
+    if let Some(listed) = listed.filter(|_| theirs.is_empty()) {
+        run.vanished.lock().await.insert(key.clone(), listed.clone());
+    }
+    if ours.is_empty() && !theirs.is_empty() && !run.options.overwrite {
+        let renamed = run
+            .renamed
+            .get_or_try_init(|| renamed_keys(&run.session, &run.bucket));
+        if renamed.await?.contains(&hash(key)) {
+            return Err(ImportError::conflict("its folder was renamed"));
+        }
     }
     let mut walk = Walk::new(run, key, ours);
     let mut failures = Vec::new();
@@ -257,6 +288,9 @@ impl<'a> Walk<'a> {
         self.passed.append(&mut self.ahead);
         self.placed.push(&theirs.id);
         self.has_gap = false;
+        if theirs.etag.is_some() {
+            acl::report_of_version(self.run, self.key, &theirs.id).await?;
+        }
         match stored.filter(|_| self.run.options.verify) {
             Some(stored) => Version::new(self.run, self.key, theirs)?.verify(stored).await,
             None => Ok(()),
@@ -273,6 +307,10 @@ impl<'a> Walk<'a> {
             }
             if self.run.options.verify {
                 version.verify(ours.stored).await?;
+            }
+            // Somebody has made up for the ACL if the version has one at MinFS.
+            if Attributes::of(node).acl.is_none() {
+                acl::report_of_version(self.run, self.key, &theirs.id).await?;
             }
         }
         self.run.tell(Event::Passed(theirs.size));

@@ -12,12 +12,14 @@
 //! 4. `listing`: the keys of a bucket on both sides
 //! 5. `download`: reads a version, and checks it against its ETag or checksum
 //! 6. `run`: the options, and what all work on one bucket shares
-//! 7. `version`: copies, updates and verifies one version
-//! 8. `key`: decides what to do with the versions of one key
-//! 9. `bucket`: copies the settings of a bucket
-//! 10. `grants`: translates the policies of MinIO's users
-//! 11. [`users`]: reads MinIO's export of its users
+//! 7. `acl`: reports the ACLs that stay behind
+//! 8. `version`: copies, updates and verifies one version
+//! 9. `key`: decides what to do with the versions of one key
+//! 10. `bucket`: copies the settings of a bucket
+//! 11. `grants`: translates the policies of MinIO's users
+//! 12. [`users`]: reads MinIO's export of its users
 
+mod acl;
 mod bucket;
 mod download;
 mod grants;
@@ -31,13 +33,13 @@ pub mod users;
 mod version;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures::future::BoxFuture;
 use minfs_client::Error;
 use minfs_client::files::{Files, TransferOptions};
 use minfs_client::proto::objects::object_keys::{is_bucket_name, key_of};
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, OnceCell, Semaphore};
 use tokio::task::JoinSet;
 
 use self::listing::Pairs;
@@ -215,7 +217,13 @@ why: "the source does not list this bucket any more, but MinFS still serves it: 
             bucket: name.to_owned(),
             has_versions: kind.versioning.is_some(),
             has_lock: kind.lock.is_some(),
-            has_encrypted: false.into(),
+            encryptions: Mutex::default(),
+            reads_acls: false.into(),
+            owner: OnceLock::new(),
+            hides_tags: false.into(),
+            has_md5_etags: OnceCell::new(),
+            renamed: OnceCell::new(),
+            vanished: Mutex::default(),
             large: Semaphore::new(LARGE_AT_ONCE),
         });
         if let Err(error) = bucket::begin(&run, &kind).await {
@@ -238,8 +246,10 @@ why: "the source does not list this bucket any more, but MinFS still serves it: 
             }
             match next? {
                 Some(pair) => drop(running.spawn(key::import(run.clone(), pair))),
-                None => return bucket::finish(&run, &kind).await,
+                None => break,
             }
         }
+        key::report_unreadable(&run).await?;
+        bucket::finish(&run, &kind).await
     }
 }

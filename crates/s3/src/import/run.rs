@@ -1,14 +1,15 @@
 //! The options of an import, and what all work on one bucket shares.
 
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 
 use minfs_client::files::Files;
 use minfs_client::proto::objects::object_keys::NULL;
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, OnceCell, Semaphore};
 
 use super::report::{Event, ImportError, Listener, Result};
-use super::source::{Address, Source};
+use super::source::{Address, Source, SourceVersion};
 use crate::store::session::Session;
 
 /// What an import may do.
@@ -40,8 +41,20 @@ pub(super) struct Run {
     /// Whether the source's bucket has, or has had, versioning.
     pub(super) has_versions: bool,
     pub(super) has_lock: bool,
-    /// Whether the source encrypts any of the versions seen so far.
-    pub(super) has_encrypted: AtomicBool,
+    /// The values of `x-amz-server-side-encryption` among the versions seen so far.
+    pub(super) encryptions: Mutex<BTreeSet<String>>,
+    /// Whether the versions can have ACLs, and the key may read them.
+    pub(super) reads_acls: AtomicBool,
+    /// The id of the bucket's owner at the source.
+    pub(super) owner: OnceLock<String>,
+    /// Whether the key may not read the tags of some version.
+    pub(super) hides_tags: AtomicBool,
+    /// Whether the bucket's ETags are MD5s. The first version that does not match its ETag raises this question.
+    pub(super) has_md5_etags: OnceCell<bool>,
+    /// The hashes of the keys whose folder was renamed at MinFS. The first key that the cluster lacks needs them.
+    pub(super) renamed: OnceCell<HashSet<String>>,
+    /// The listed keys that the source did not find afterwards, each with its latest version in the listing.
+    pub(super) vanished: Mutex<BTreeMap<String, SourceVersion>>,
     /// Limits the number of large transfers, and thereby the memory.
     pub(super) large: Semaphore,
 }
