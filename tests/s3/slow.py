@@ -9,7 +9,7 @@ import urllib.parse
 
 from behaviour import MIB, client
 
-# Without a shortage of memory, the gateway waits 30 s for a silent client.
+# The gateway waits 30 s for a silent client.
 S3 = client(read_timeout=25, retries={"max_attempts": 0})
 
 
@@ -27,7 +27,9 @@ body = os.urandom(20 * MIB)
 S3.create_bucket(Bucket="slow")
 S3.put_object(Bucket="slow", Key="big", Body=body)
 stopped = [begin("GET", "big") for _ in range(24)]
-stopped += [begin("PUT", "never", f"Content-Length: {8 * MIB}\r\nExpect: 100-continue\r\n") for _ in range(64)]
+stopped += [begin("PUT", "never", f"Content-Length: {8 * MIB}\r\nExpect: 100-continue\r\n") for _ in range(100)]
+for upload in stopped[24:]:
+    upload.sendall(body[:100_000])
 assert S3.get_object(Bucket="slow", Key="big")["Body"].read() == body
-S3.put_object(Bucket="slow", Key="other", Body=body[:MIB])
+S3.put_object(Bucket="slow", Key="other", Body=body)
 assert [one["Key"] for one in S3.list_objects_v2(Bucket="slow")["Contents"]] == ["big", "other"]

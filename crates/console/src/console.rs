@@ -18,8 +18,9 @@ use crate::cached::Cached;
 use crate::signature;
 use crate::text::Time;
 
-/// The memory for blocks in transfer, in MiB: (total for all requests, limit for one request).
-const MEMORY: (usize, usize) = (256, 32);
+/// The memory for blocks in transfer, in MiB: (total for all requests, limit for one request). Uploads have as much
+/// again for the blocks that are still arriving.
+const MEMORY: (usize, usize) = (128, 16);
 
 /// The maximum number of modifying requests (POST) that the console runs at the same time. Such a request continues
 /// even if the browser disconnects.
@@ -94,7 +95,7 @@ impl Console {
             tolerance: Cached::default(),
             fsck: Cached::default(),
             certificates: Cached::default(),
-            files: Files::new(client, options),
+            files: Files::new(client, options).for_gateway(),
             keys,
             remembered: Mutex::default(),
             link: Mutex::default(),

@@ -133,8 +133,9 @@ pub fn serve_with(
     settings: Settings,
     stop: BoxFuture<'_, ()>,
 ) -> BoxFuture<'_, ()> {
+    // `for_gateway` makes two budgets of this size.
     let options = TransferOptions {
-        jobs: usize::try_from(settings.memory / MEMORY_UNIT).unwrap_or(usize::MAX),
+        jobs: usize::try_from(settings.memory / 2 / MEMORY_UNIT).unwrap_or(usize::MAX),
         job_bytes: MEMORY_UNIT,
         ..TransferOptions::default()
     };
@@ -142,7 +143,7 @@ pub fn serve_with(
     // A single user may take at most seven eighths of the memory for blocks, so that some remains for other users.
     let share = options.jobs - options.jobs / 8;
     let store = Arc::new(Store::new(
-        Files::new(client, options),
+        Files::new(client, options).for_gateway(),
         share,
         settings.root.clone(),
     ));

@@ -21,8 +21,7 @@ pub struct Settings {
     pub connections: usize,
     /// The maximum memory for the content of running uploads and downloads, in bytes. Default: 256 MiB.
     pub memory: u64,
-    /// An upload fails if the client sends less than 64 KiB of content in this time. While memory is short, the timeout
-    /// is a sixth of this value. Default: 30 s.
+    /// An upload fails if the client sends less than 64 KiB of content in this time. Default: 30 s.
     pub stall: Duration,
     /// The audit log, which gets a line for each refused connection and request. Default: no audit log.
     pub record: Recorder,

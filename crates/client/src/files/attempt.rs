@@ -9,6 +9,7 @@ use minfs_net::link::{Movement, unless_silent};
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
+use super::memory::NO_MEMORY;
 use crate::meta_servers::retry::describe;
 
 /// How many times a read goes through the whole list of replicas or shards before it fails.
@@ -39,6 +40,9 @@ pub(super) enum ReadFailure {
     /// The DataServer cannot be reached, or stopped sending.
     #[error("{0}")]
     Unavailable(String),
+    /// This process has no memory for the block. The DataServer was not asked.
+    #[error("{NO_MEMORY}")]
+    NoMemory,
 }
 
 impl ReadFailure {

@@ -9,6 +9,7 @@
 //! - A file becomes visible, locally or in the cluster, only when it is complete.
 //! - At most [`TransferOptions::jobs`] blocks are in memory at a time, plus up to 256 KiB for each file in transfer.
 //!   An upload of unknown size buffers up to 16 MiB, and a [`Writer`] up to 16 MiB or one block.
+//!   [`Files::for_gateway`] doubles the memory for blocks.
 //!
 //! The private modules:
 //!
@@ -19,6 +20,7 @@
 //! - `check`: compares each answer with the writer's checksum
 //! - `attempt`: defines the time limits and failures of one attempt
 //! - `nearest`: chooses the replica to read
+//! - `memory`: limits the memory for blocks
 //! - `window`: limits the bytes in flight
 //! - `rounds`, `small_blocks`, `requests`: batch the calls of many small files
 //! - `content`: describes the bytes and attributes of an upload
@@ -39,6 +41,7 @@ mod error;
 mod hash;
 mod local_path;
 mod md5_lanes;
+mod memory;
 mod nearest;
 mod open_writes;
 mod pace;
@@ -58,7 +61,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use minfs_security::hex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 
 pub use self::blocks::{Delivery, Statements, Witnesses};
 pub use self::check::disputed;
@@ -66,6 +69,7 @@ pub use self::content::{Content, Source, attributes_of, md5_of, md5_of_local, pl
 use self::data_servers::DataServers;
 pub use self::error::TransferError;
 pub use self::local_path::{LocalEntry, LocalPath, set_attributes, time_of};
+use self::memory::{Budget, GatewayBudgets, MAX_WAIT, Permit, no_memory};
 pub use self::open_writes::writes_given_up;
 pub use self::read::{Arbiter, BlockPlace, Fetched, FileChecksum, Opened, Verified, Verifier};
 use self::requests::Requests;
@@ -118,9 +122,10 @@ pub struct Files {
     requests: Arc<Requests>,
     data_servers: Arc<DataServers>,
     options: TransferOptions,
-    permits: Arc<Semaphore>,
-    /// The semaphore for the lower limit that [`Files::with_share`] sets, and its total number of permits.
-    share: Option<(Arc<Semaphore>, usize)>,
+    /// The memory budget for whole blocks.
+    blocks: Budget,
+    /// The budgets that [`Files::for_gateway`] adds.
+    gateway: Option<GatewayBudgets>,
     /// The size in bytes of the first allocation for content of unknown length.
     part: u64,
     /// The rate limiter that [`Files::with_rate`] sets.
@@ -128,13 +133,6 @@ pub struct Files {
     /// Whether a download computes the MD5 digest even if the cluster stores none. Cleared by
     /// [`Files::without_digests`].
     returns_digests: bool,
-}
-
-/// A reservation of memory for one block. Dropping the permit releases the reservation.
-#[derive(Debug)]
-struct Permit {
-    _of_share: Option<OwnedSemaphorePermit>,
-    _of_all: OwnedSemaphorePermit,
 }
 
 impl Files {
@@ -158,8 +156,8 @@ impl Files {
             requests: Arc::new(Requests::new()),
             data_servers: Arc::new(DataServers::new(client.clone(), options.stall, jobs)),
             client,
-            permits: Arc::new(Semaphore::new(jobs)),
-            share: None,
+            blocks: Budget::new(jobs, options.job_bytes),
+            gateway: None,
             options: TransferOptions { jobs, ..options },
             part: minfs_proto::limits::STREAM_PART,
             pace: None,
@@ -196,8 +194,7 @@ impl Files {
     /// read that feeds a concurrent write: with a shared budget, the read and the write could deadlock.
     pub fn with_own_permits(&self) -> Self {
         Self {
-            permits: Arc::new(Semaphore::new(self.options.jobs)),
-            share: None,
+            blocks: Budget::new(self.options.jobs, self.options.job_bytes),
             ..self.clone()
         }
     }
@@ -207,36 +204,33 @@ impl Files {
     pub fn with_share(&self, jobs: usize) -> Self {
         let jobs = jobs.clamp(1, self.options.jobs);
         Self {
-            share: Some((Arc::new(Semaphore::new(jobs)), jobs)),
+            blocks: self.blocks.with_share(jobs),
+            gateway: self.gateway.as_ref().map(|budgets| budgets.with_share(jobs)),
             ..self.clone()
         }
     }
 
-    /// Returns whether the memory budget for blocks (or this value's share of it) is used up, so that further blocks
-    /// have to wait.
-    pub fn is_short_of_memory(&self) -> bool {
-        let mut share = self.share.iter();
-        self.permits.available_permits() == 0 || share.any(|(permits, _)| permits.available_permits() == 0)
+    /// Prepares a new `Files` for a program that transfers the content of clients, so that slow clients cannot stall
+    /// the others. [`Files::write_stream`] and [`Files::append_stream`] then take memory as the bytes arrive, from a
+    /// second budget of [`TransferOptions::jobs`].
+    ///
+    /// A transfer fails with [`Error::Unavailable`](crate::Error::Unavailable) if it has waited 15 s for memory. So does
+    /// a slow upload that holds the last memory which faster transfers need.
+    pub fn for_gateway(self) -> Self {
+        Self {
+            gateway: Some(GatewayBudgets::new(self.options.jobs, self.options.job_bytes)),
+            ..self
+        }
     }
 
-    /// Waits until one more block of `size` bytes may be in memory. The semaphore is fair, so the first block of
-    /// a file never waits for later ones.
+    /// Waits until one more block of `size` bytes may be in memory.
     async fn permit(&self, size: u64) -> Result<Permit, TransferError> {
-        let acquire = |permits: Arc<Semaphore>, jobs: usize| async move {
-            let max_permits = u64::try_from(jobs).unwrap_or(u64::MAX);
-            let wanted = size.div_ceil(self.options.job_bytes.max(1)).clamp(1, max_permits);
-            let permit = permits.acquire_many_owned(u32::try_from(wanted).unwrap_or(u32::MAX));
-            permit
-                .await
-                .map_err(|closed| TransferError::DataServers(closed.to_string()))
-        };
-        Ok(Permit {
-            _of_share: match self.share.clone() {
-                Some((permits, jobs)) => Some(acquire(permits, jobs).await?),
-                None => None,
-            },
-            _of_all: acquire(self.permits.clone(), self.options.jobs).await?,
-        })
+        let permit = self.blocks.take(size);
+        if self.gateway.is_none() {
+            return Ok(permit.await);
+        }
+        let permit = tokio::time::timeout(MAX_WAIT, permit).await;
+        permit.map_err(|_| no_memory())
     }
 }
 

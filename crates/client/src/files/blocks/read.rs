@@ -17,6 +17,7 @@ use crate::files::attempt::{ROUNDS, ReadFailure};
 use crate::files::check::disputed;
 use crate::files::error::NO_REPLICA;
 use crate::files::hash::BlockData;
+use crate::files::memory::no_memory;
 use crate::files::window::Turn;
 use crate::files::{Files, Permit, TransferError};
 
@@ -115,6 +116,7 @@ impl StoredRead {
             let addr = self.replica().await?;
             match unless(self.hangs(&addr), self.next_from_either(&addr)).await {
                 Ok(data) => return Ok(self.piece(data)),
+                Err(ReadFailure::NoMemory) => return Err(no_memory()),
                 Err(failure) => self.replica_failed(failure),
             }
         }

@@ -204,7 +204,7 @@ impl Transfer {
             return Ok(data);
         }
         if self.left() > MAX_BLOCK_BYTES as u64 {
-            self.reserve().await.map_err(ReadFailure::unavailable)?;
+            self.reserve().await.map_err(|_| ReadFailure::NoMemory)?;
         }
         let limit = time_limit(servers.stall, self.block.size);
         let read = async {

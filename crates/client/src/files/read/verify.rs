@@ -516,7 +516,12 @@ impl Verifier {
         let list = match read {
             Ok(data) => return Some(data),
             Err(ReadFailure::Corrupt(_)) => &mut found.damaged_replicas,
-            Err(ReadFailure::NotFound | ReadFailure::Expired(_) | ReadFailure::Unproven) => &mut found.unread,
+            Err(
+                ReadFailure::NotFound
+                | ReadFailure::Expired(_)
+                | ReadFailure::Unproven
+                | ReadFailure::NoMemory,
+            ) => &mut found.unread,
             // The link to the DataServer damages its answers, so nothing is known about the replica.
             Err(ReadFailure::Unavailable(_) | ReadFailure::Mismatch(_)) => {
                 self.unavailable().insert(addr.to_owned());

@@ -1,6 +1,7 @@
 //! Transfers with DataServers that stop, hang, return wrong data or lose blocks, and what they ask of the servers.
 //! `tests/doors` has the transfers with real servers.
 
+mod arrival;
 mod edit;
 mod get;
 mod put;
@@ -108,7 +109,7 @@ async fn at_most_eight_blocks_are_in_transfer_at_once() {
         assert!(server.max_concurrent() <= 8, "{}", server.max_concurrent());
         assert_eq!(server.read().len(), 8, "reads are spread over the replicas");
     }
-    assert_eq!(test.files.permits.available_permits(), 8);
+    assert_eq!(test.files.blocks.free(), 8);
 }
 
 #[tokio::test]

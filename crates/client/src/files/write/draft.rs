@@ -39,7 +39,7 @@ use minfs_proto::v1::{Compose, Condition, FilePart, Part, part};
 
 use super::commit::{Commit, Committed};
 use super::extents::{Extent, Extents, Origin, Span, length};
-use super::upload::{SMALL, Upload, Written};
+use super::upload::{Arrival, SMALL, Upload, Written};
 use super::{Result, Work};
 use crate::files::read::Listing;
 use crate::files::{Files, Opened, Progress, TransferError};
@@ -122,6 +122,23 @@ impl<'p> Draft<'p> {
         Box::pin(async move {
             self.begin_at(offset).await?;
             self.log.reserve().await
+        })
+    }
+
+    /// Appends `data`, which has arrived from a stream, and takes the memory for it block by block.
+    pub(super) fn append_arrived<'a>(
+        &'a mut self,
+        arrival: &'a mut Arrival,
+        mut data: Bytes,
+    ) -> Work<'a, ()> {
+        Box::pin(async move {
+            while !data.is_empty() {
+                let end = self.extents.len();
+                self.begin_at(end).await?;
+                let room = self.log.make_room(arrival, data.len()).await?;
+                self.write(end, data.split_to(room)).await?;
+            }
+            Ok(())
         })
     }
 

@@ -2,18 +2,19 @@
 //! blocks, write the stream, and commit.
 //!
 //! A slow sender blocks no thread here. This module sets no timeout on the sender; that is up to the caller.
+//! [`Files::for_gateway`] keeps slow senders from holding all memory.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::Stream;
 use futures::future::BoxFuture;
-use futures::{Stream, StreamExt};
 use minfs_proto::errors::refusals;
 use minfs_proto::v1::{AttributeChange, Condition};
 
 use super::commit::Commit;
 use super::draft::Draft;
-use super::upload::Written;
+use super::upload::{Arrival, Written};
 use crate::files::{Destination, Files, TransferError, WriteOptions};
 use crate::{Error, Operation};
 
@@ -192,16 +193,16 @@ impl Draft<'_> {
         mut source: impl Stream<Item = Result<Bytes, E>> + Unpin,
         size: Option<u64>,
     ) -> Result<(), E> {
+        let mut arrival = Arrival::default();
         let why = loop {
             let done = self.extents.len();
-            self.reserve(done).await?;
-            let piece = source.next().await.transpose()?;
+            let piece = self.log.receive(&mut arrival, &mut source).await?.transpose()?;
             let left = size.map(|size| size - done);
             match (piece, left) {
                 (Some(piece), Some(left)) if piece.len() as u64 > left => {
                     break "the content is longer than announced".to_owned();
                 }
-                (Some(piece), _) => self.write(done, piece).await?,
+                (Some(piece), _) => self.append_arrived(&mut arrival, piece).await?,
                 (None, Some(left @ 1..)) => break format!("the content ended {left} bytes too early"),
                 (None, _) => return Ok(()),
             }

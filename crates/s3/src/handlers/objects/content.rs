@@ -1,7 +1,6 @@
 //! Receives the content that a client uploads, and enforces its maximum length, its timeout and its checksums.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -11,7 +10,6 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use http::HeaderMap;
 use md5::{Digest, Md5};
-use minfs_client::files::Files;
 use minfs_security::hex;
 use s3s::dto::StreamingBlob;
 use s3s::stream::ByteStream;
@@ -201,13 +199,7 @@ fn too_large() -> S3Error {
 /// The number of bytes that a client must send to reset the stall timeout.
 const PROGRESS: usize = 64 << 10;
 
-/// The stall timeout is divided into this many steps. While memory is short, a stalled upload fails after the first
-/// step.
-const STEPS: u32 = 6;
-
-/// The stream of content that a client uploads. The stream fails when the client makes no progress for `stall`. An
-/// upload holds the memory for a whole block, so a stalled upload fails sooner if other requests are waiting for
-/// memory.
+/// The stream of content that a client uploads. The stream fails when the client makes no progress for `stall`.
 pub(crate) struct Arriving {
     blob: StreamingBlob,
     /// The length that the client has announced, in bytes. `total` counts the bytes received so far.
@@ -215,11 +207,10 @@ pub(crate) struct Arriving {
     total: u64,
     announced: Announced,
     stall: Duration,
-    files: Arc<Files>,
     /// The bytes received since the stall timeout was last reset. `waited` is the time spent waiting for those bytes.
     arrived: usize,
     waited: Duration,
-    /// The start of the current wait for the client, and the timer for the next check.
+    /// The start of the current wait for the client, and the timer for the rest of the stall timeout.
     waiting: Option<(Instant, Pin<Box<Sleep>>)>,
 }
 
@@ -244,7 +235,6 @@ impl Arriving {
             total: 0,
             announced: Announced::new(headers, call.trailers.clone()),
             stall: call.settings.stall,
-            files: call.session.files.clone(),
             arrived: 0,
             waited: Duration::ZERO,
             waiting: None,
@@ -253,14 +243,12 @@ impl Arriving {
 
     /// Polls the stall timeout while no content arrives. Returns `Ready` when the client has been too slow.
     fn poll_too_slow(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let step = self.stall / STEPS;
-        while self.waited < self.stall && (self.waited < step || !self.files.is_short_of_memory()) {
-            let (_, timer) = self
-                .waiting
-                .get_or_insert_with(|| (Instant::now(), Box::pin(sleep(step))));
-            std::task::ready!(timer.as_mut().poll(context));
-            self.stop_waiting();
-        }
+        let left = self.stall.saturating_sub(self.waited);
+        let (_, timer) = self
+            .waiting
+            .get_or_insert_with(|| (Instant::now(), Box::pin(sleep(left))));
+        std::task::ready!(timer.as_mut().poll(context));
+        self.stop_waiting();
         Poll::Ready(())
     }
 

@@ -4,6 +4,7 @@
 //! with other files (see `commit`). Larger content goes to DataServers block by block.
 //!
 //! - `allocation`: asks the MetaServers for blocks
+//! - `arrival`: takes memory as the bytes of a stream arrive
 //! - `sending`: sends each block in its own task, and collects the results
 //! - `detours`: writes failed blocks to other DataServers
 //! - `hashing`: computes the MD5 meanwhile
@@ -12,6 +13,7 @@
 //! upload. One task can therefore write to any number of uploads in turn without a deadlock.
 
 mod allocation;
+mod arrival;
 mod detours;
 mod hashing;
 mod sending;
@@ -29,6 +31,7 @@ use minfs_proto::v1::{
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
+pub(super) use self::arrival::Arrival;
 use self::hashing::Hashing;
 use self::sending::{UnplacedBlock, UploadedBlock};
 use super::{Result, Work};
@@ -151,7 +154,7 @@ pub(super) struct Upload<'p> {
     pub(super) edits: bool,
     /// The maximum number of blocks in transfer at once.
     pub(super) ahead: usize,
-    /// The bytes that have not been sent yet. `permit` covers their memory if [`Self::reserve`] has acquired one.
+    /// The bytes that have not been sent yet. `permit` covers their memory if one was acquired in advance.
     held: BytesMut,
     permit: Option<Permit>,
     /// The number of blocks of the last allocation that were sent.
@@ -252,7 +255,12 @@ impl<'p> Upload<'p> {
         {
             self.permit = Some(self.permit_for(size).await?);
         }
-        Ok(self.limit().saturating_sub(self.held.len()).max(1))
+        Ok(self.room())
+    }
+
+    /// Returns how many more bytes fit into the next block.
+    fn room(&self) -> usize {
+        self.limit().saturating_sub(self.held.len()).max(1)
     }
 
     /// Appends `data` to the upload, and sends each block that becomes full. The bytes are buffered if they do not fill
@@ -268,8 +276,10 @@ impl<'p> Upload<'p> {
             if self.held.is_empty() && piece.is_unique() {
                 self.held = piece.into();
             } else {
-                let coming = self.left().map_or(0, |left| left - self.held.len() as u64);
-                self.held.reserve(coming.min(missing as u64) as usize);
+                if self.held.capacity() < self.held.len() + piece.len() {
+                    let coming = self.left().map_or(0, |left| left - self.held.len() as u64);
+                    self.held.reserve(coming.min(missing as u64) as usize);
+                }
                 self.held.extend_from_slice(&piece);
             }
             if self.held.len() >= self.limit() {
