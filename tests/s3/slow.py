@@ -10,12 +10,13 @@ import urllib.parse
 from behaviour import MIB, client
 
 # The gateway waits 30 s for a silent client.
-S3 = client(read_timeout=25, retries={"max_attempts": 0})
+S3 = client(read_timeout=25, retries={"max_attempts": 0}, signature_version="s3v4")
 
 
-def begin(method, key, headers=""):
+def begin(method, key, headers="", suffix=""):
     """Sends the head of a request, and reads the first line of the answer."""
-    url = urllib.parse.urlsplit(S3.generate_presigned_url(f"{method.lower()}_object", {"Bucket": "slow", "Key": key}))
+    target = {"Bucket": "slow", "Key": key} | ({"Tagging": {"TagSet": []}} if suffix else {})
+    url = urllib.parse.urlsplit(S3.generate_presigned_url(f"{method.lower()}_object{suffix}", target))
     connection = socket.create_connection((url.hostname, url.port), timeout=25)
     connection.sendall(f"{method} {url.path}?{url.query} HTTP/1.1\r\nHost: {url.netloc}\r\n{headers}\r\n".encode())
     line = connection.makefile("rb").readline()
@@ -30,6 +31,8 @@ stopped = [begin("GET", "big") for _ in range(24)]
 stopped += [begin("PUT", "never", f"Content-Length: {8 * MIB}\r\nExpect: 100-continue\r\n") for _ in range(100)]
 for upload in stopped[24:]:
     upload.sendall(body[:100_000])
+stopped += [begin("PUT", "big", f"Content-Length: {8 * MIB}\r\nExpect: 100-continue\r\n", "_tagging") for _ in range(20)]
+S3.put_object_tagging(Bucket="slow", Key="big", Tagging={"TagSet": []})
 assert S3.get_object(Bucket="slow", Key="big")["Body"].read() == body
 S3.put_object(Bucket="slow", Key="other", Body=body)
 assert [one["Key"] for one in S3.list_objects_v2(Bucket="slow")["Contents"]] == ["big", "other"]

@@ -32,7 +32,7 @@ use crate::http::gateway::{Gateway, MAX_FORM};
 use crate::http::host::bucket_of;
 use crate::http::operations::{FORM, Operation, TAG_ELEMENTS};
 use crate::http::xml::{make_well_formed, plain_xml};
-use crate::memory::{Budget, Reserved};
+use crate::memory::{BodyMemory, Budget, Reserved};
 
 /// The maximum total size of the fields before the file, in bytes. As in AWS, the headers of the fields count too.
 const MAX_FIELDS: usize = 64 << 10;
@@ -104,15 +104,20 @@ impl Awaited {
         if length > MAX_FORM + MAX_BEHIND {
             return Err(too_large());
         }
-        let reserved = self
-            .gateway
-            .memory
-            .bodies
-            .reserve(user, length + 4 * MAX_FIELDS)
-            .await?;
+        let needs = |length| length + 4 * MAX_FIELDS;
+        let mut memory = BodyMemory::new(&self.gateway.memory, user, length, needs);
         let stall = self.gateway.settings.stall;
-        let all = whole_body(&mut self.rest, self.begun.into(), length, stall).await?;
-        let all = Bytes::from(all.ok_or_else(too_large)?);
+        let all = whole_body(
+            &mut self.rest,
+            self.begun.into(),
+            length,
+            stall,
+            Some(&mut memory),
+        )
+        .await?;
+        let mut all = all.ok_or_else(too_large)?;
+        let reserved = memory.complete(&mut all).await?;
+        let all = Bytes::from(all);
         let end = find(&all, format!("\r\n{}", self.boundary).as_bytes());
         let end = end.ok_or_else(|| s3_error!(MalformedPOSTRequest, "the file of the form has no end"))?;
         Ok((all.slice(..end), reserved))

@@ -31,7 +31,7 @@ use crate::http::host::{bucket_of, is_virtual_host, level_of};
 use crate::http::operations::{Level, Operation};
 use crate::http::signature::{Signature, check_date};
 use crate::http::{aside, regions, signature_v2, xml};
-use crate::memory::Reserved;
+use crate::memory::{BodyMemory, Reserved};
 use crate::store::changes::write::MAX_PUT;
 use crate::store::clock::now_ms;
 
@@ -166,14 +166,11 @@ impl Service {
         if length > most {
             return Err(too_long());
         }
-        let reserved = self
-            .gateway
-            .memory
-            .bodies
-            .reserve(user, xml::memory_for(length))
-            .await?;
-        let sent = whole_body(&mut body.into(), Vec::new(), length, self.gateway.settings.stall).await?;
-        let sent = sent.ok_or_else(too_long)?;
+        let mut memory = BodyMemory::new(&self.gateway.memory, user, length, xml::memory_for);
+        let stall = self.gateway.settings.stall;
+        let sent = whole_body(&mut body.into(), Vec::new(), length, stall, Some(&mut memory)).await?;
+        let mut sent = sent.ok_or_else(too_long)?;
+        let reserved = memory.complete(&mut sent).await?;
         let check = move || {
             announced.verify_whole(&sent)?;
             if operation.is_policy() {

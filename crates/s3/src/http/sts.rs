@@ -145,6 +145,7 @@ async fn assume(request: Request<Body>, gateway: &Gateway, address: IpAddr) -> R
         Vec::new(),
         MAX_BODY,
         gateway.settings.stall,
+        None,
     )
     .await;
     let body = body

@@ -20,6 +20,7 @@ use crate::handlers::call::{Call, Trailers};
 use crate::handlers::checksums::{algorithm_of, checksums_in};
 use crate::handlers::errors::{Failed, error};
 use crate::handlers::fields::text_of;
+use crate::memory::BodyMemory;
 use crate::store::changes::write::{MAX_PUT, UploadBody};
 use crate::store::checksums::{StoredChecksum, Summing};
 
@@ -147,17 +148,18 @@ impl Announced {
 }
 
 /// Reads the rest of a body, and appends it to the bytes already in `whole`. Returns `None` if the total exceeds `most`
-/// bytes.
+/// bytes. Only a body that is as small as the buffer of a connection may come without `memory`.
 ///
 /// # Errors
-/// Fails with `RequestTimeout` if the client sends less than `PROGRESS` bytes within `stall`.
+/// Fails with `RequestTimeout` if the client sends less than `PROGRESS` bytes within `stall`, and with `SlowDown` if
+/// there is no memory for the body.
 pub(crate) async fn whole_body(
     body: &mut StreamingBlob,
     mut whole: Vec<u8>,
     most: usize,
     stall: Duration,
+    mut memory: Option<&mut BodyMemory<'_>>,
 ) -> S3Result<Option<Vec<u8>>> {
-    whole.reserve_exact(most.saturating_sub(whole.len()));
     let late = |_| {
         s3_error!(
             RequestTimeout,
@@ -170,6 +172,12 @@ pub(crate) async fn whole_body(
         let bytes = bytes.map_err(|failure| of_body(&failure))?;
         if whole.len() + bytes.len() > most {
             return Ok(None);
+        }
+        if let Some(memory) = &mut memory {
+            let began = Instant::now();
+            memory.make_room(&mut whole, bytes.len()).await?;
+            // The wait for memory is not the client's delay.
+            until += began.elapsed();
         }
         whole.extend_from_slice(&bytes);
         if whole.len() >= due {
