@@ -46,7 +46,7 @@ class OneServer(unittest.TestCase):
         self.sts = client("sts", self.site.endpoint)
 
     def s3(self, role="any", **claims):
-        return client("s3", self.site.endpoint, assume(self.sts, self.provider.token(**claims), role), token="any")
+        return client("s3", self.site.endpoint, assume(self.sts, self.provider.token(**claims), role), token="minfs")
 
     def grants(self):
         return {it["name"]: [f"{one['right']} {one['path']}" for one in it["grants"]] for it in self.site.json("user", "list")["users"]}

@@ -114,12 +114,23 @@ def test_what_aws_invents_next_year_is_refused(bucket):
 def test_harmless_extras_go_on_working(bucket):
     extras = {"x-amz-user-agent": "a", "x-amzn-trace-id": "Root=1", "amz-sdk-request": "attempt=1", "x-amz-cf-id": "a",
               "x-amz-request-payer": "requester", "X-Forwarded-For": "127.0.0.1", "x-amz-acl": "private", "x-amz-te": "a",
-              "x-amz-expected-bucket-owner": "minfs", "x-amz-security-token": "a", "x-amz-server-side-encryption": ""}
+              "x-amz-expected-bucket-owner": "minfs", "x-amz-security-token": "", "x-amz-server-side-encryption": ""}
     assert send("PUT", f"{bucket}/k?x-id=PutObject&x-job=7", extras, b"content").status == 200
     for query in ("x-id=GetObject", "_=17", "v=2", "1700000000", "a1b2"):
         assert send("GET", f"{bucket}/k?{query}", extras).body == b"content", query
     assert send("GET", f"{bucket}?list-type=2&marker=&metadata=true", extras | {"If-Modified-Since": PAST}).status == 200
     assert send("DELETE", f"{bucket}/k?x-id=DeleteObject", extras).status == 204
+
+
+def test_a_lasting_key_takes_no_session_token(bucket):
+    for token in ("narrowed", "minfs"):
+        for answer in (
+            send("PUT", f"{bucket}/k", {"x-amz-security-token": token}),
+            unsigned("PUT", presigned("PUT", f"{bucket}/k?X-Amz-Security-Token={token}")),
+            post(bucket, {"key": "k", "x-amz-security-token": token}),
+        ):
+            assert (answer.status, answer.code) == (403, "InvalidTokenId")
+    assert send("HEAD", f"{bucket}/k").status == 404
 
 
 def test_headers_in_the_query_of_a_presigned_url_are_carried_out(bucket):

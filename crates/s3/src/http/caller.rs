@@ -6,14 +6,19 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use http::{HeaderMap, StatusCode};
 use minfs_client::keys::{Keys, ScopedKey, TemporaryKey};
 use minfs_client::proto::transport::metadata::ANONYMOUS;
 use s3s::auth::{Credentials, S3Auth, SecretKey};
 use s3s::{S3Error, S3Result, s3_error};
 
 use crate::handlers::access::facts::Peer;
+use crate::handlers::errors::custom_error;
 use crate::store::error::StoreError;
 use crate::store::session::Scope;
+
+/// The session token of every temporary key, because SDKs require one. The key alone authenticates the user.
+pub(crate) const SESSION_TOKEN: &str = "minfs";
 
 /// The sender of one request. All clones share the same state.
 #[derive(Clone)]
@@ -63,6 +68,26 @@ impl Caller {
             (None, None) => Ok(ANONYMOUS.to_owned()),
             _ => Err(s3_error!(AccessDenied, "the signature is not verified")),
         }
+    }
+
+    /// Refuses a session token that was not issued with the request's access key. The sender may believe that the token
+    /// narrows the key's rights, so it must not be ignored.
+    pub(crate) fn check_token(&self, headers: &HeaderMap) -> S3Result<()> {
+        let Some((id, _)) = self.0.key.get() else {
+            return Ok(());
+        };
+        let is_temporary = TemporaryKey::parse(id).is_some_and(|id| !id.is_lasting);
+        // SDKs send an empty header for an empty argument.
+        let mut tokens = headers.get_all("x-amz-security-token").iter();
+        if tokens.all(|token| token.is_empty() || is_temporary && token == SESSION_TOKEN) {
+            return Ok(());
+        }
+        let why = if is_temporary {
+            "the session token does not belong to this temporary key"
+        } else {
+            "this access key is not temporary, so it has no session token: unset AWS_SESSION_TOKEN"
+        };
+        Err(custom_error("InvalidTokenId", StatusCode::FORBIDDEN, why))
     }
 
     /// Returns the user whose access key the request names. The signature may not have been verified yet.

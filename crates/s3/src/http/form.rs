@@ -198,6 +198,9 @@ pub(crate) async fn answer(
         return Ok(refusal);
     };
     form.check_expiration()?;
+    let headers = form.admitted_headers(&parts)?;
+    caller.check_token(&headers)?;
+    caller.check_token(&parts.headers)?;
     let admitted = Admitted {
         user,
         scope: caller.scope(),
@@ -205,7 +208,7 @@ pub(crate) async fn answer(
         signature,
         operation: &FORM,
         uri: parts.uri.clone(),
-        headers: form.admitted_headers(&parts)?,
+        headers,
         trailers: None,
         memory,
     };

@@ -252,6 +252,7 @@ impl Verified {
         } else if self.signature.facts().is_some() {
             return Err(s3_error!(AccessDenied, "the signature is not verified"));
         }
+        self.caller.check_token(&request.headers)?;
         let S3Request {
             method,
             uri,

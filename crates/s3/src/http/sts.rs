@@ -12,6 +12,7 @@ use s3s::{Body, HttpResponse};
 
 use crate::handlers::fields::is_forbidden_in_xml;
 use crate::handlers::objects::content::whole_body;
+use crate::http::caller::SESSION_TOKEN;
 use crate::http::gateway::Gateway;
 use crate::http::host::level_of;
 use crate::http::operations::Level;
@@ -37,9 +38,6 @@ const PARAMETERS: [&str; 6] = [
     "Version",
     "WebIdentityToken",
 ];
-
-/// A constant placeholder, because SDKs require a session token. The temporary key alone authenticates the user.
-const SESSION_TOKEN: &str = "minfs";
 
 /// An STS error: the HTTP status, the error code and the message.
 type Failure = (StatusCode, &'static str, String);
