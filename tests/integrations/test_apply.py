@@ -47,6 +47,16 @@ def changes(site, *arguments):
 
 
 class Apply(unittest.TestCase):
+    def test_a_lifecycle_date_is_the_same_instant_in_every_form(self):
+        site = sites.Server()
+        dates = ["2028-03-04", "2028-03-04 00:00:00Z", "2028-03-04T00:00:00+0000", "2028-03-03T19:00:00-05:00"]
+        rules = ", ".join(f"{{Status: Enabled, Filter: {{Prefix: tmp/}}, Expiration: {{Date: {date}}}}}" for date in dates)
+        setup = file(f"buckets: {{dated: {{lifecycle: [{rules}]}}}}")
+        changes(site, setup)
+        self.assertEqual(changes(site, setup), [])
+        shown = site.s3.get_bucket_lifecycle_configuration(Bucket="dated")["Rules"]
+        self.assertEqual([rule["Expiration"]["Date"].isoformat() for rule in shown], ["2028-03-04T00:00:00+00:00"] * len(dates))
+
     def test_the_cluster_matches_the_file_and_loses_only_what_is_pruned(self):
         site = sites.Server()
         plan = changes(site, "--dry-run", file())

@@ -18,7 +18,7 @@ use crate::policy::document::Policy;
 pub use crate::policy::quirks::Quirk;
 use crate::store::directories::set_attributes;
 use crate::store::settings::packed_rules::PackedRules;
-use crate::store::settings::rules::{Expiration, Filter, MAX_RULES, RawRules};
+use crate::store::settings::rules::{Expiration, Filter, MAX_RULES, RawRules, as_rfc3339};
 use crate::store::settings::{BucketSettings, Versioning};
 use crate::store::{access, buckets};
 
@@ -164,7 +164,7 @@ fn in_stored_form(value: &Value) -> Value {
             ("id" | "prefix" | "key" | "value", Value::Bool(_) | Value::Number(_)) => {
                 value.to_string().into()
             }
-            ("date", Value::String(day)) if !day.contains('T') => format!("{day}T00:00:00Z").into(),
+            ("date", Value::String(date)) => as_rfc3339(date).into(),
             _ => in_stored_form(value),
         };
         (stored, value)

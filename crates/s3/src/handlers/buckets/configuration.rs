@@ -14,7 +14,7 @@ use crate::handlers::extensions::{MoreElements, response_with};
 use crate::handlers::fields::{for_xml, no_content};
 use crate::store::buckets;
 use crate::store::clock::new_id;
-use crate::store::settings::rules::{MAX_RULES, RawRules};
+use crate::store::settings::rules::{MAX_RULES, RawRules, as_rfc3339};
 use crate::store::settings::{Cors, bucket_attributes};
 
 const MAX_CORS_RULES: usize = 100;
@@ -141,11 +141,37 @@ pub(crate) async fn get_bucket_lifecycle_configuration(
         before: "</Expiration>",
         texts: flags.map(|flag| flag.map(element).unwrap_or_default()).collect(),
     };
+    let mut rules: Vec<LifecycleRule> = for_response(&lifecycle.rules)?;
+    convert_to_utc(&mut rules)?;
     let output = GetBucketLifecycleConfigurationOutput {
         transition_default_minimum_object_size: Some(minimum_size(&lifecycle)),
-        rules: Some(for_response(lifecycle.rules)?),
+        rules: Some(rules),
     };
     Ok(response_with(output, Some(more)))
+}
+
+/// Converts the dates of `rules` to UTC, because s3s would serialize the local time of a date and label it as UTC.
+fn convert_to_utc(rules: &mut [LifecycleRule]) -> S3Result<()> {
+    let dates = rules
+        .iter_mut()
+        .filter_map(|rule| rule.expiration.as_mut()?.date.as_mut());
+    for date in dates {
+        let utc = OffsetDateTime::from(date.clone()).checked_to_offset(UtcOffset::UTC);
+        *date = utc
+            .ok_or_else(|| s3_error!(InvalidArgument, "a Date is out of range"))?
+            .into();
+    }
+    Ok(())
+}
+
+/// Returns the XML of a rule with its date in the form of RFC 3339, which is the only form that s3s parses.
+fn with_usual_date(rule: &str) -> String {
+    if let Some((before, rest)) = rule.split_once("<Date>")
+        && let Some((date, behind)) = rest.split_once("</Date>")
+    {
+        return format!("{before}<Date>{}</Date>{behind}", as_rfc3339(date));
+    }
+    rule.to_owned()
 }
 
 /// Parses an XML document into one of the types of s3s.
@@ -164,24 +190,14 @@ pub(crate) fn parse_lifecycle(xml: &str) -> S3Result<RawRules> {
         let flag = [true, false]
             .into_iter()
             .find(|flag| rule.contains(&element(*flag)));
-        known += &rule.replacen(&flag.map(element).unwrap_or_default(), "", 1);
+        known += &with_usual_date(rule).replacen(&flag.map(element).unwrap_or_default(), "", 1);
         flags.push(flag);
     }
     if known.contains(&format!("<{ALL_VERSIONS}")) {
         return Err(s3_error!(MalformedXML, "{ALL_VERSIONS} is true or false"));
     }
     let mut sent: BucketLifecycleConfiguration = from_xml(&known)?;
-    for date in sent
-        .rules
-        .iter_mut()
-        .filter_map(|rule| rule.expiration.as_mut()?.date.as_mut())
-    {
-        // Convert to UTC first, because s3s would serialize the local time of the date and label it as UTC.
-        let utc = OffsetDateTime::from(date.clone()).checked_to_offset(UtcOffset::UTC);
-        *date = utc
-            .ok_or_else(|| s3_error!(InvalidArgument, "a Date is out of range"))?
-            .into();
-    }
+    convert_to_utc(&mut sent.rules)?;
     let mut lifecycle: RawRules = translated(sent)?;
     for (rule, flag) in lifecycle.rules.iter_mut().zip(flags) {
         if let Some(all_versions) = rule.all_versions() {

@@ -176,6 +176,29 @@ fn positive(name: &str, value: Option<i64>) -> Result<u32> {
     valid.ok_or_else(|| StoreError::InvalidArgument(format!("{name} must be more than 0, not {value}")))
 }
 
+/// Rewrites a date of ISO 8601 or YAML in the form of RFC 3339, which is stored. A date without a time means midnight,
+/// and a time without an offset is in UTC. Returns any other text unchanged, so that its refusal can quote it.
+pub(crate) fn as_rfc3339(typed: &str) -> String {
+    let (day, rest) = typed.split_once(['T', 't', ' ']).unwrap_or((typed, "00:00:00"));
+    let rest = rest.trim_start();
+    let is_of_time = |letter: char| letter.is_ascii_digit() || letter == ':' || letter == '.';
+    let zone = rest.trim_start_matches(is_of_time);
+    let time = &rest[..rest.len() - zone.len()];
+    let zone = zone.trim_start();
+    let offset = match zone.split_at_checked("+00".len()) {
+        _ if ["", "z", "UTC"].contains(&zone) => "Z".to_owned(),
+        Some((hours, "")) => format!("{hours}:00"),
+        Some((hours, minutes)) => format!("{hours}:{}", minutes.strip_prefix(':').unwrap_or(minutes)),
+        None => zone.to_owned(),
+    };
+    let date = format!("{day}T{time}{offset}");
+    if OffsetDateTime::parse(&date, &Rfc3339).is_ok() {
+        date
+    } else {
+        typed.to_owned()
+    }
+}
+
 impl RawRules {
     /// Checks all rules, and gives an id to each that has none.
     pub(crate) fn complete(&mut self, mut new_id: impl FnMut() -> String) -> Result<()> {
@@ -270,8 +293,12 @@ impl RawExpiration {
         Ok(match (self.days, &self.date, self.expired_object_delete_marker) {
             (Some(_), None, None | Some(false)) => Some(Expiration::Days(positive("Days", self.days)?)),
             (None, Some(date), None | Some(false)) => {
-                let nanos = OffsetDateTime::parse(date, &Rfc3339).map(OffsetDateTime::unix_timestamp_nanos);
-                let ms = nanos.ok().and_then(|nanos| i64::try_from(nanos / 1_000_000).ok());
+                let unreadable = |_| {
+                    let why = format!("Date must be like 2030-01-31T00:00:00Z, not {date}");
+                    StoreError::InvalidArgument(why)
+                };
+                let parsed = OffsetDateTime::parse(date, &Rfc3339).map_err(unreadable)?;
+                let ms = i64::try_from(parsed.unix_timestamp_nanos() / 1_000_000).ok();
                 let wrong =
                     || StoreError::InvalidArgument(format!("Date must be midnight in UTC, not {date}"));
                 Some(Expiration::Date(
@@ -357,5 +384,53 @@ impl RawAnd {
             larger_than,
             smaller_than,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn expiration_at(typed: &str) -> Result<Option<Expiration>> {
+        let raw = serde_json::json!({"date": as_rfc3339(typed)});
+        serde_json::from_value::<RawExpiration>(raw).unwrap().checked()
+    }
+
+    #[test]
+    fn a_date_may_have_the_forms_of_iso_8601_and_yaml() {
+        for typed in [
+            "2028-03-04",
+            "2028-03-04T00:00:00",
+            "2028-03-04T00:00:00.000Z",
+            "2028-03-04 00:00:00Z",
+            "2028-03-04t00:00:00z",
+            "2028-03-04T00:00:00+0000",
+            "2028-03-04 00:00:00 +00",
+            "2028-03-04 00:00:00 +0000",
+            "2028-03-04 00:00:00 UTC",
+            "2028-03-04T05:30:00+0530",
+            "2028-03-03T19:00:00-05:00",
+        ] {
+            let midnight = Expiration::Date(21_247 * DAY_MS);
+            assert_eq!(expiration_at(typed).unwrap(), Some(midnight), "{typed}");
+        }
+    }
+
+    #[test]
+    fn a_wrong_date_is_refused_with_the_cause() {
+        for typed in [
+            "",
+            "2028-02-30",
+            "4 March",
+            "2028-03-04T00:00:00 CET",
+            "2028-03-04T00:00:00+0é",
+        ] {
+            let why = format!("Date must be like 2030-01-31T00:00:00Z, not {typed}");
+            assert_eq!(expiration_at(typed).unwrap_err().to_string(), why);
+        }
+        assert_eq!(
+            expiration_at("2028-03-04 00:00:00+0100").unwrap_err().to_string(),
+            "Date must be midnight in UTC, not 2028-03-04T00:00:00+01:00"
+        );
     }
 }
