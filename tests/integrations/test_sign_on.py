@@ -102,6 +102,16 @@ class OneServer(unittest.TestCase):
         self.assertEqual(outcomes(), {False})
         self.assertNotIn(b"SSK", self.site.minfs("user", "keys", "ops"))
 
+    def test_a_key_takes_only_the_session_token_that_came_with_it(self):
+        temporary = assume(self.sts, self.provider.token(**ANNA), "any")
+        for key, token, code in [
+            (self.site.key, None, None),
+            (self.site.key, "minfs", "InvalidTokenId"),
+            (temporary, "minfs", None),
+            (temporary, "narrowed", "InvalidTokenId"),
+        ]:
+            self.assertEqual(code_of(client("s3", self.site.endpoint, key, token).list_buckets), code, token)
+
     def test_a_key_from_the_console_is_deleted_by_the_id_that_its_owner_has(self):
         self.site.put("/shared/a", "text")
         outcomes = self.doors(ANNA)
