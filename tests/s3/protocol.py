@@ -215,8 +215,8 @@ def test_what_an_earlier_release_stored_is_returned(_):
 
 def test_a_lifecycle_date_may_have_any_usual_form(bucket):
     for date in ("2040-03-04", "2040-03-04 00:00:00Z", "2040-03-04T00:00:00+0000", "2040-03-03T19:00:00-0500"):
-        rule = element("Rule", element("Status", "Enabled"), element("Prefix", "a"), element("Expiration", element("Date", date)))
-        answer = send("PUT", f"{bucket}?lifecycle", body=element("LifecycleConfiguration", rule).encode())
+        rule = f"<Rule><Status>Enabled</Status><Prefix>a</Prefix><Expiration><Date>{date}</Date></Expiration></Rule>"
+        answer = send("PUT", f"{bucket}?lifecycle", body=f"<LifecycleConfiguration>{rule}</LifecycleConfiguration>".encode())
         assert answer.status == 200, (date, answer.body)
         (shown,) = S3.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"]
         assert shown["Expiration"] == {"Date": datetime.datetime(2040, 3, 4, tzinfo=datetime.UTC)}
