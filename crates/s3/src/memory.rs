@@ -240,12 +240,12 @@ mod tests {
             incomplete: budget(200),
             ..Memory::default()
         };
-        let begin = async |most, arrived| {
+        let begin = async |most: usize, arrived: usize| {
             let mut body = BodyMemory::new(&memory, "anna", most, |length| length);
-            let mut buffer = Vec::new();
+            let mut buffer = Vec::<u8>::new();
             body.make_room(&mut buffer, arrived).await?;
             buffer.resize(arrived, 0);
-            S3Result::Ok((body, buffer))
+            Ok::<_, S3Error>((body, buffer))
         };
         let mut slow = Vec::new();
         for _ in 0..5 {

@@ -17,7 +17,7 @@
 
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use futures::{Stream, StreamExt};
 use tokio::time::{Instant, sleep, timeout};
 
