@@ -8,15 +8,15 @@ import socket
 import urllib.parse
 
 from behaviour import MIB, client
+from protocol import presigned
 
 # The gateway waits 30 s for a silent client.
-S3 = client(read_timeout=25, retries={"max_attempts": 0}, signature_version="s3v4")
+S3 = client(read_timeout=25, retries={"max_attempts": 0})
 
 
-def begin(method, key, headers="", suffix=""):
+def begin(method, key, headers=""):
     """Sends the head of a request, and reads the first line of the answer."""
-    target = {"Bucket": "slow", "Key": key} | ({"Tagging": {"TagSet": []}} if suffix else {})
-    url = urllib.parse.urlsplit(S3.generate_presigned_url(f"{method.lower()}_object{suffix}", target))
+    url = urllib.parse.urlsplit(presigned(method, f"slow/{key}"))
     connection = socket.create_connection((url.hostname, url.port), timeout=25)
     connection.sendall(f"{method} {url.path}?{url.query} HTTP/1.1\r\nHost: {url.netloc}\r\n{headers}\r\n".encode())
     line = connection.makefile("rb").readline()
@@ -31,7 +31,7 @@ stopped = [begin("GET", "big") for _ in range(24)]
 stopped += [begin("PUT", "never", f"Content-Length: {8 * MIB}\r\nExpect: 100-continue\r\n") for _ in range(100)]
 for upload in stopped[24:]:
     upload.sendall(body[:100_000])
-stopped += [begin("PUT", "big", f"Content-Length: {8 * MIB}\r\nExpect: 100-continue\r\n", "_tagging") for _ in range(20)]
+stopped += [begin("PUT", "big?tagging", f"Content-Length: {8 * MIB}\r\nExpect: 100-continue\r\n") for _ in range(20)]
 S3.put_object_tagging(Bucket="slow", Key="big", Tagging={"TagSet": []})
 assert S3.get_object(Bucket="slow", Key="big")["Body"].read() == body
 S3.put_object(Bucket="slow", Key="other", Body=body)
