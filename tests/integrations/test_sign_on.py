@@ -46,7 +46,7 @@ class OneServer(unittest.TestCase):
         self.sts = client("sts", self.site.endpoint)
 
     def s3(self, role="any", **claims):
-        return client("s3", self.site.endpoint, assume(self.sts, self.provider.token(**claims), role), token="any")
+        return client("s3", self.site.endpoint, assume(self.sts, self.provider.token(**claims), role), token="minfs")
 
     def grants(self):
         return {it["name"]: [f"{one['right']} {one['path']}" for one in it["grants"]] for it in self.site.json("user", "list")["users"]}
@@ -101,6 +101,16 @@ class OneServer(unittest.TestCase):
             self.s3(**person, iat=int(time.time()) + 2).get_object(Bucket="shared", Key="a")
         self.assertEqual(outcomes(), {False})
         self.assertNotIn(b"SSK", self.site.minfs("user", "keys", "ops"))
+
+    def test_a_key_takes_only_the_session_token_that_came_with_it(self):
+        temporary = assume(self.sts, self.provider.token(**ANNA), "any")
+        for key, token, code in [
+            (self.site.key, None, None),
+            (self.site.key, "minfs", "InvalidTokenId"),
+            (temporary, "minfs", None),
+            (temporary, "narrowed", "InvalidTokenId"),
+        ]:
+            self.assertEqual(code_of(client("s3", self.site.endpoint, key, token).list_buckets), code, token)
 
     def test_a_key_from_the_console_is_deleted_by_the_id_that_its_owner_has(self):
         self.site.put("/shared/a", "text")

@@ -114,12 +114,23 @@ def test_what_aws_invents_next_year_is_refused(bucket):
 def test_harmless_extras_go_on_working(bucket):
     extras = {"x-amz-user-agent": "a", "x-amzn-trace-id": "Root=1", "amz-sdk-request": "attempt=1", "x-amz-cf-id": "a",
               "x-amz-request-payer": "requester", "X-Forwarded-For": "127.0.0.1", "x-amz-acl": "private", "x-amz-te": "a",
-              "x-amz-expected-bucket-owner": "minfs", "x-amz-security-token": "a", "x-amz-server-side-encryption": ""}
+              "x-amz-expected-bucket-owner": "minfs", "x-amz-security-token": "", "x-amz-server-side-encryption": ""}
     assert send("PUT", f"{bucket}/k?x-id=PutObject&x-job=7", extras, b"content").status == 200
     for query in ("x-id=GetObject", "_=17", "v=2", "1700000000", "a1b2"):
         assert send("GET", f"{bucket}/k?{query}", extras).body == b"content", query
     assert send("GET", f"{bucket}?list-type=2&marker=&metadata=true", extras | {"If-Modified-Since": PAST}).status == 200
     assert send("DELETE", f"{bucket}/k?x-id=DeleteObject", extras).status == 204
+
+
+def test_a_lasting_key_takes_no_session_token(bucket):
+    for token in ("narrowed", "minfs"):
+        for answer in (
+            send("PUT", f"{bucket}/k", {"x-amz-security-token": token}),
+            unsigned("PUT", presigned("PUT", f"{bucket}/k?X-Amz-Security-Token={token}")),
+            post(bucket, {"key": "k", "x-amz-security-token": token}),
+        ):
+            assert (answer.status, answer.code) == (403, "InvalidTokenId")
+    assert send("HEAD", f"{bucket}/k").status == 404
 
 
 def test_headers_in_the_query_of_a_presigned_url_are_carried_out(bucket):
@@ -200,6 +211,15 @@ def test_what_an_earlier_release_stored_is_returned(_):
     rules = lifecycle["Rules"]
     assert [rule["Filter"] for rule in rules] == [{"Tag": {"Key": "tmp"}}, {"Prefix": ""}, {"Prefix": "old"}]
     assert rules[2]["Expiration"] == {"Date": datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC)}
+
+
+def test_a_lifecycle_date_may_have_any_usual_form(bucket):
+    for date in ("2040-03-04", "2040-03-04 00:00:00Z", "2040-03-04T00:00:00+0000", "2040-03-03T19:00:00-0500"):
+        rule = f"<Rule><Status>Enabled</Status><Prefix>a</Prefix><Expiration><Date>{date}</Date></Expiration></Rule>"
+        answer = send("PUT", f"{bucket}?lifecycle", body=f"<LifecycleConfiguration>{rule}</LifecycleConfiguration>".encode())
+        assert answer.status == 200, (date, answer.body)
+        (shown,) = S3.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"]
+        assert shown["Expiration"] == {"Date": datetime.datetime(2040, 3, 4, tzinfo=datetime.UTC)}
 
 
 # --- HTTP ---
