@@ -11,7 +11,7 @@
 
 /// The newest format of commands and records. The state uses it as soon as all members can read it
 /// ([`RaiseFormat`](crate::domain::command::UpkeepOp::RaiseFormat)).
-pub const FORMAT: u32 = 17;
+pub const FORMAT: u32 = 18;
 
 /// The oldest format in which a cluster accepts changes. It is the format of [`BASE_RELEASE`]. The leader raises an
 /// older state before it proposes any other command.
