@@ -180,11 +180,15 @@ class SingleServer(Case):
         expect(self.page.locator("h1")).to_have_text("Users")
         until("her sign-in ends", lambda: anna.reload().status == 401)
 
+        wide = [f"{self.dir}/wide/{number:04}" for number in range(1001)]
+        self.servers.minfs("mkdir", "-p", *wide, f"{wide[-1]}/limited")
+        self.servers.minfs("quota", "--files", "7", f"{wide[-1]}/limited")
         self.press("Quotas")
+        self.expect_text("tbody", f"{wide[-1]}/limited")
         self.page.get_by_label("Folder", exact=True).fill(self.dir)
         self.page.get_by_label("Size", exact=True).fill("1.5 GiB")
         self.press("Set quota")
-        self.expect_text(f"tr:has-text('{self.dir}')", "1 B of 1.5 GiB")
+        self.expect_text("tr:has-text('GiB')", "1 B of 1.5 GiB")
         self.press("Snapshots")
         self.page.get_by_label("Name of the new snapshot").fill("release")
         self.press("Take snapshot")

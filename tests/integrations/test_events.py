@@ -137,10 +137,14 @@ class Events(unittest.TestCase):
             made.append(change()["VersionId"])
             self.expect(event)
             self.assertEqual(self.receiver.records[-1]["s3"]["object"]["versionId"], made[-1])
-        for event in [(PUT, "in/a.jpg", 2), (PUT, "in/a.jpg", 1), (DELETE, "in/a.jpg", None)]:
-            self.s3.delete_object(**photo, VersionId=made.pop())
-            self.expect(event)
-        self.assertEqual(self.receiver.listing(bucket), {})
+        marker = made.pop()
+        self.s3.delete_object(**photo, VersionId=marker)
+        self.expect((DELETE, "in/a.jpg", None), (PUT, "in/a.jpg", 2))
+        for version, left in zip(made, [{"in/a.jpg"}, set()], strict=True):
+            self.s3.delete_object(**photo, VersionId=version)
+            self.expect((DELETE, "in/a.jpg", None))
+            self.assertEqual(self.receiver.records[-1]["s3"]["object"]["versionId"], version)
+            self.assertEqual(set(self.receiver.listing(bucket)), left)
 
     def test_a_version_that_is_deleted_while_nothing_can_be_sent_is_told_after_a_restart(self):
         bucket, site = self.bucket(rule()), self.site
@@ -223,6 +227,13 @@ class Events(unittest.TestCase):
         part = {"PartNumber": 1, "ETag": self.s3.upload_part(**upload, PartNumber=1, Body=b"123")["ETag"]}
         self.s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [part]})
         self.expect(("ObjectCreated:CompleteMultipartUpload", "parts", 3))
+        self.s3.copy_object(Bucket=bucket, Key="copy", CopySource=f"{bucket}/parts")
+        self.site.minfs("mv", f"/{bucket}/parts", f"/{bucket}/renamed")
+        upload = {"Bucket": bucket, "Key": "second"}
+        upload["UploadId"] = self.s3.create_multipart_upload(**upload)["UploadId"]
+        part = {"PartNumber": 1, "ETag": self.s3.upload_part(**upload, PartNumber=1, Body=b"1")["ETag"]}
+        self.s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [part]})
+        self.expect(("ObjectCreated:CompleteMultipartUpload", "second", 1))
         self.assertEqual(code_of(lambda: notify(self.s3, bucket, rule(events=["s3:ObjectCreated:Copy"]))), "InvalidArgument")
 
     def test_watch_prints_changes_of_older_versions_which_are_no_events(self):

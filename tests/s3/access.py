@@ -178,7 +178,49 @@ def test_who_may_only_put_can_upload_in_every_way(bucket):
     assert keys(bucket)[0] == ["in/bert/a", "in/form", "in/stranger/a"]
 
 
+def test_a_writer_makes_nothing_public_in_a_new_bucket_until_its_administrator_allows_it(bucket):
+    minfs("mkdir", f"/{bucket}-made")
+    for name in (bucket, f"{bucket}-made"):
+        his = {"Bucket": name, "Key": "his"}
+        CARL.put_object(**his, Body=b"content")
+        for acl in ({"ACL": "public-read"}, {"ACL": "authenticated-read"}, {"GrantRead": f"uri={EVERYBODY}"}):
+            for call in (CARL.put_object, CARL.put_object_acl, CARL.create_multipart_upload):
+                denied(call, **his, **acl)
+            denied(CARL.copy_object, Bucket=name, Key="copy", CopySource=f"{name}/his", **acl)
+        denied(CARL.delete_public_access_block, Bucket=name)
+        assert not reads(STRANGER, name, "his") and not reads(BERT, name, "his")
+
+        S3.put_object_acl(**his, ACL="public-read")
+        CARL.put_object_tagging(**his, Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
+        hers = {"Bucket": name, "Key": "hers"}
+        hers["UploadId"] = S3.create_multipart_upload(**hers, ACL="public-read")["UploadId"]
+        part = {"PartNumber": 1, "ETag": S3.upload_part(**hers, PartNumber=1, Body=b"content")["ETag"]}
+        S3.complete_multipart_upload(**hers, MultipartUpload={"Parts": [part]})
+        assert reads(STRANGER, name, "his") and reads(STRANGER, name, "hers")
+
+        S3.delete_public_access_block(Bucket=name)
+        CARL.put_object(**his, Body=b"content", ACL="public-read")
+        assert reads(STRANGER, name, "his")
+        S3.put_public_access_block(Bucket=name, PublicAccessBlockConfiguration={"BlockPublicAcls": True})
+        assert not reads(STRANGER, name, "his") and reads(STRANGER, name, "hers")
+        assert grants(S3.get_object_acl(**his)) == {("carl", "FULL_CONTROL")}
+
+
+def test_only_who_may_list_learns_that_a_key_is_missing(bucket):
+    S3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    put(bucket, "there", "deleted", body=b"content")
+    S3.delete_object(Bucket=bucket, Key="deleted")
+    set_policy(bucket, statement(bucket, "GetObject"))
+    assert reads(BERT, bucket, "there")
+    for key in ("missing", "deleted", "no/folder"):
+        denied(BERT.get_object, Bucket=bucket, Key=key)
+        refused("NoSuchKey", 404, CARL.get_object, Bucket=bucket, Key=key)
+    set_policy(bucket, statement(bucket, "GetObject"), statement(bucket, "ListBucket", None))
+    refused("NoSuchKey", 404, BERT.get_object, Bucket=bucket, Key="missing")
+
+
 def test_acls_of_buckets_and_objects(bucket):
+    S3.put_public_access_block(Bucket=bucket, PublicAccessBlockConfiguration={"BlockPublicAcls": False})
     put(bucket, "private", body=b"content")
     CARL.put_object(Bucket=bucket, Key="public", Body=b"content", ACL="public-read", Metadata={"a": "b"})
     S3.put_object(Bucket=bucket, Key="users", Body=b"content", ACL="authenticated-read")

@@ -73,6 +73,10 @@ pub const ATTRIBUTES: &str = "s3";
 /// 10,000 parts of up to 5 GiB take 50,000 bytes at most, and all attributes of a file may have 65,536.
 pub const PART_SIZES: &str = "s3.parts";
 
+/// The extended attribute with a copy of the object's public ACL, which proves that an administrator of the bucket has set
+/// that ACL. Any writer can change [`ATTRIBUTES`], but the MetaServers accept this attribute only from such an administrator.
+pub const APPROVED_ACL: &str = "s3.approved";
+
 /// Returns whether an [`ATTRIBUTES`] value belongs to an object that is encrypted with a customer-provided key (SSE-C).
 /// User-supplied text cannot cause a false match, because its quotes are escaped and a tag's value is never a JSON
 /// object.

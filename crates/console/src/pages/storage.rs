@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use askama::Template;
-use futures::StreamExt;
 use minfs_client::proto::path::CleanPath;
 use minfs_client::tree::is_folder;
 use minfs_client::{Client, Moment, Node, Quota};
@@ -14,10 +13,6 @@ use crate::place::PageLocation;
 use crate::response::{Response, redirect};
 use crate::text::{Icon, Time, number, shown, size};
 use crate::visit::Visit;
-
-/// The limits of the search for quotas: (number of folders, entries in each folder). The servers keep no list of
-/// quotas, so the console searches the tree breadth-first.
-const SEARCHED: (usize, u32) = (200, 1000);
 
 struct Limited {
     place: PageLocation,
@@ -57,12 +52,11 @@ struct Quotas<'a> {
     folders: Vec<Limited>,
     /// The folder whose quota the form edits.
     chosen: Option<Limited>,
-    is_complete: bool,
 }
 
 pub(crate) async fn quotas(visit: &Visit) -> Result<Response> {
     let client = visit.client();
-    let (mut found, is_complete) = search(client).await?;
+    let mut found = search(client).await?;
     let mut chosen = None;
     if visit.params().has("path") {
         let place = visit.params().present_place()?;
@@ -70,70 +64,48 @@ pub(crate) async fn quotas(visit: &Visit) -> Result<Response> {
         chosen = Some(Limited::new(place.clone(), &node));
         found.insert(place.path.as_str().to_owned(), (place, node));
     }
-    let found = found
-        .into_values()
-        .filter(|(_, node)| node.quota.is_some_and(|quota| quota != Quota::default()));
+    let found = found.into_values().filter(|(_, node)| has_quota(node));
     let page = Quotas {
         token: visit.token(),
         folders: found.map(|(place, node)| Limited::new(place, &node)).collect(),
         chosen,
-        is_complete,
     };
     visit.page("users", "Quotas", &page)
 }
 
-/// Searches for folders with a quota. Returns them by path, and whether the search has covered the whole tree.
-async fn search(client: &Client) -> Result<(BTreeMap<String, (PageLocation, Node)>, bool)> {
-    let path = CleanPath::root();
-    let at = Moment::PRESENT;
-    let mut level = vec![(PageLocation { path, at }, client.stat("/").await?)];
-    let mut found = BTreeMap::new();
-    let mut left = SEARCHED.0;
-    let mut is_complete = true;
-    while !level.is_empty() {
-        // Skip folders without subfolders. A folder's link count is two, plus one for each subfolder.
-        let parents = level
-            .iter()
-            .filter(|(_, node)| node.links != Some(2))
-            .map(|(place, _)| place.clone());
-        let mut parents: Vec<_> = parents.collect();
-        is_complete &= parents.len() <= left;
-        parents.truncate(left);
-        left -= parents.len();
-        let with_quota = level
-            .drain(..)
-            .filter(|(_, node)| node.quota != Some(Quota::default()));
-        found.extend(with_quota.map(|(place, node)| (place.path.as_str().to_owned(), (place, node))));
-        let mut lists = futures::stream::iter(parents)
-            .map(|parent| folders_in(client, parent))
-            .buffered(8);
-        while let Some(listed) = lists.next().await {
-            let (folders, is_whole) = listed?;
-            level.extend(folders);
-            is_complete &= is_whole;
-        }
-    }
-    Ok((found, is_complete))
+fn has_quota(node: &Node) -> bool {
+    node.quota.is_some_and(|quota| quota != Quota::default())
 }
 
-async fn folders_in(client: &Client, parent: PageLocation) -> Result<(Vec<(PageLocation, Node)>, bool)> {
-    let mut pages = client.pages(parent.path.as_str(), "")?.after("", SEARCHED.1);
-    let mut folders = Vec::new();
-    let mut names = 0;
-    while let Some(nodes) = pages.next().await? {
-        names += nodes.len();
-        let nodes = nodes.into_iter().filter(is_folder);
-        folders.extend(nodes.map(|node| {
-            (
-                parent.child(&node.name),
-                Node {
-                    extended: Default::default(),
-                    ..node
-                },
-            )
-        }));
+/// Returns all folders with a quota, by path. Each folder counts the quotas below it, so only the way to them is listed.
+async fn search(client: &Client) -> Result<BTreeMap<String, (PageLocation, Node)>> {
+    let path = CleanPath::root();
+    let at = Moment::PRESENT;
+    let mut waiting = vec![(PageLocation { path, at }, client.stat("/").await?)];
+    let mut found = BTreeMap::new();
+    while let Some((place, node)) = waiting.pop() {
+        // A folder that the user may only pass through does not show its count.
+        let mut left = node
+            .quotas
+            .unwrap_or(u64::MAX)
+            .saturating_sub(has_quota(&node).into());
+        let mut pages = client.pages(place.path.as_str(), "")?;
+        while left > 0
+            && let Some(page) = pages.next().await?
+        {
+            for child in page
+                .into_iter()
+                .filter(|it| is_folder(it) && it.quotas != Some(0))
+            {
+                left = left.saturating_sub(child.quotas.unwrap_or(0));
+                waiting.push((place.child(&child.name), child));
+            }
+        }
+        if has_quota(&node) {
+            found.insert(place.path.as_str().to_owned(), (place, node));
+        }
     }
-    Ok((folders, names < SEARCHED.1 as usize))
+    Ok(found)
 }
 
 pub(crate) async fn set_quota(visit: &Visit) -> Result<Response> {

@@ -36,9 +36,15 @@ pub(crate) fn of(
         node,
         stamp,
     } = change;
+    // The event with the highest sequencer describes the key. So the deletion of a version sorts before the event of the
+    // object that remains.
+    let (node, sequencer) = match node {
+        Some(remaining) if removed.is_some() => (&None, stored_at(remaining).saturating_sub(1)),
+        _ => (node, *stamp),
+    };
     let mut object = json!({
         "key": utf8_percent_encode(key, ENCODED).to_string().replace(' ', "+"),
-        "sequencer": format!("{stamp:016X}"),
+        "sequencer": format!("{sequencer:016X}"),
     });
     if let Some(node) = node {
         let attributes = Attributes::of(node);

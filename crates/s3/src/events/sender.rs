@@ -390,7 +390,7 @@ impl<'a> Sender<'a> {
             // The watch has also reported this key. Unless the key exists again, both reports describe one removal, so
             // drop the duplicate.
             let name = name_of(&change);
-            if changes.get(&name).is_some_and(|it| it.node.is_none()) {
+            if change.node.is_none() && changes.get(&name).is_some_and(|it| it.node.is_none()) {
                 changes.remove(&name);
             }
             self.send_erased(&change, versions).await?;
@@ -521,13 +521,8 @@ impl<'a> Sender<'a> {
         let markers = Vec::from_iter(changes.iter().map(|change| self.marker_of(change).boxed()));
         let markers: Vec<_> = stream::iter(markers).buffered(AT_ONCE).try_collect().await?;
         for (change, marker) in changes.iter().zip(markers) {
-            let is_multipart = |node| {
-                Attributes::of(node)
-                    .content
-                    .is_some_and(|it| it.upload.is_some() || !it.parts.is_empty())
-            };
             match (&change.node, marker) {
-                (Some(node), _) if is_multipart(node) => {
+                (Some(node), _) if Attributes::of(node).was_completed_at(&change.key) => {
                     self.enqueue(change, &[CREATED, COMPLETED], Removed::Key).await
                 }
                 (Some(_), _) => self.enqueue(change, &[CREATED], Removed::Key).await,
@@ -550,11 +545,13 @@ impl<'a> Sender<'a> {
         Ok(())
     }
 
-    /// Sends the removal of `versions` of a key that has no object now.
+    /// Sends the removal of `versions` of a key, whose present state is `change`.
     async fn send_erased(&mut self, change: &KeyChange, versions: Vec<String>) -> Result<()> {
-        self.waiting.remove(&name_of(change));
-        if versions.is_empty() || self.marker_of(change).await?.is_some() {
-            self.send(std::slice::from_ref(change)).await?;
+        if change.node.is_none() {
+            self.waiting.remove(&name_of(change));
+            if versions.is_empty() || self.marker_of(change).await?.is_some() {
+                self.send(std::slice::from_ref(change)).await?;
+            }
         }
         for version in versions {
             self.enqueue(change, &[DELETED], Removed::Version(version)).await;

@@ -83,6 +83,9 @@ pub(crate) struct AccessDocument {
     pub(crate) acl: Acl,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) block: Option<Block>,
+    /// Whether an administrator has deleted the public access block, which is how AWS allows public ACLs.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_unblocked: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ownership: Option<Ownership>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -99,6 +102,9 @@ pub(crate) struct AccessDocument {
     /// its objects do not include the inode.
     #[serde(skip)]
     pub(crate) inode: Option<u64>,
+    /// See `Node::guards_acls`.
+    #[serde(skip)]
+    pub(crate) guards_acls: bool,
 }
 
 /// Returns whether `key` equals `place` or lies below it. `place` is a key, a folder that ends with a slash, or the
@@ -135,6 +141,14 @@ impl AccessDocument {
         self.block.unwrap_or_default()
     }
 
+    /// Returns whether an object's public ACL counts only if an administrator of the bucket has set it.
+    pub(crate) fn needs_approval(&self) -> bool {
+        self.guards_acls
+            && self
+                .block
+                .map_or(!self.is_unblocked, |block| block.block_public_acls)
+    }
+
     fn epoch(&self) -> u64 {
         self.closed.values().copied().max().unwrap_or(0)
     }
@@ -154,17 +168,19 @@ impl AccessDocument {
             of: self.name_of(bucket, key),
             epoch: self.epoch(),
             since: None,
+            is_approved: false,
         })
     }
 
     /// Returns the effective ACL of an object. The stored ACL is ignored if it was set for another key or bucket, and
-    /// it loses its public grants if the object was made private later.
+    /// it loses its public grants if the object was made private later, or if it lacks a necessary approval.
     pub(crate) fn of_object(&self, bucket: &str, key: &str, stored: Option<&ObjectAcl>) -> Acl {
         let Some(stored) = stored.filter(|acl| self.has_acls() && acl.of == self.name_of(bucket, key)) else {
             return Acl::default();
         };
         let mut closed = self.closed.iter();
-        if closed.any(|(place, epoch)| *epoch > stored.epoch && is_in(key, place)) {
+        let is_closed = closed.any(|(place, epoch)| *epoch > stored.epoch && is_in(key, place));
+        if is_closed || self.needs_approval() && !stored.is_approved {
             stored.grants.clone().without_public()
         } else {
             stored.grants.clone()
@@ -202,6 +218,7 @@ impl Access {
     pub(crate) fn of_bucket(bucket: &Node) -> Self {
         let mut access = Self::of(&bucket.access);
         access.stored.inode = bucket.created.map(|_| bucket.inode);
+        access.stored.guards_acls = bucket.guards_acls;
         access
     }
 

@@ -142,4 +142,18 @@ pub(crate) struct ObjectAcl {
     /// written by release 0.5.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) since: Option<u64>,
+    /// Whether an administrator of the bucket has set this public ACL. Any writer can store this flag, so
+    /// [`Attributes::of`](crate::store::attributes::Attributes::of) clears it unless the object has the proof.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_approved: bool,
+}
+
+impl ObjectAcl {
+    /// Returns the value of the extended attribute that proves the approval, or `None` if the ACL is not approved.
+    pub(crate) fn proof(&self) -> Option<Vec<u8>> {
+        if !self.is_approved {
+            return None;
+        }
+        serde_json::to_vec(self).ok()
+    }
 }

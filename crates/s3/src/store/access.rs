@@ -45,6 +45,7 @@ pub(crate) async fn change<E: From<StoreError>>(
     for _ in 0..TRIES {
         let node = session.bucket_node(bucket).await?;
         let mut stored = AccessDocument::of(&node.access).unwrap_or_default();
+        stored.guards_acls = node.guards_acls;
         change(&mut stored)?;
         let replaced = replace(session.client(), &session.bucket_path(bucket), &node, &stored).await;
         session.store.forget_bucket(bucket);

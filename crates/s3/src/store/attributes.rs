@@ -12,7 +12,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use minfs_client::proto::objects::imported::{IMPORTED, IMPORTED_MARKER, Imported};
-use minfs_client::proto::objects::object_keys::{ATTRIBUTES, PART_SIZES};
+use minfs_client::proto::objects::object_keys::{APPROVED_ACL, ATTRIBUTES, PART_SIZES};
 use minfs_client::{AttributeChange, Kind, Node};
 use serde::{Deserialize, Serialize};
 
@@ -123,7 +123,7 @@ impl Described {
 
     /// Returns whether `attribute` is one of the extended attributes from which this type is read.
     pub fn covers(attribute: &str) -> bool {
-        [ATTRIBUTES, PART_SIZES, IMPORTED, IMPORTED_MARKER].contains(&attribute)
+        [ATTRIBUTES, APPROVED_ACL, PART_SIZES, IMPORTED, IMPORTED_MARKER].contains(&attribute)
     }
 }
 
@@ -156,6 +156,9 @@ pub(crate) struct OfContent {
     /// The id of the multipart upload that created this content.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) upload: Option<String>,
+    /// The [`key_hash`] of the key at which that upload was completed. Absent in objects from 0.7.0 and earlier.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) completed_at: Option<u32>,
     /// The source of a part that was copied from another object by sharing its blocks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) copied: Option<Copied>,
@@ -240,6 +243,9 @@ impl Attributes {
         attributes
             .acl
             .take_if(|acl| acl.since.unwrap_or(0) < node.renamed);
+        if let Some(acl) = &mut attributes.acl {
+            acl.is_approved &= acl.proof().as_ref() == node.extended.get(APPROVED_ACL);
+        }
         attributes
             .owner
             .take_if(|name| name.len() > MAX_OWNER || name.contains(char::is_control));
@@ -296,6 +302,9 @@ impl Attributes {
             (content.parts, content.has_packed_parts) = (Vec::new(), true);
         } else {
             change.remove_extended.push(PART_SIZES.to_owned());
+        }
+        if let Some(proof) = self.acl.as_ref().and_then(ObjectAcl::proof) {
+            change.set_extended.insert(APPROVED_ACL.to_owned(), proof);
         }
         if let Some(record) = &self.imported {
             change.mtime_ms = Imported::parse(record, 0).map(|record| record.modified_ms);
@@ -356,10 +365,22 @@ impl Attributes {
         self.content.as_ref()?.upload.as_deref()
     }
 
+    /// Returns whether a multipart upload has put this content at `key`, and not a copy or a rename.
+    pub(crate) fn was_completed_at(&self, key: &str) -> bool {
+        self.content.as_ref().is_some_and(|content| {
+            content.upload.is_some() && content.completed_at.is_none_or(|hash| hash == key_hash(key))
+        })
+    }
+
     /// A header that was stored with the object.
     pub(crate) fn header(&self, name: &str) -> Option<String> {
         self.headers.get(name).cloned()
     }
+}
+
+/// Returns a short hash of an object's key.
+pub(crate) fn key_hash(key: &str) -> u32 {
+    crc32c::crc32c(key.as_bytes())
 }
 
 fn packed(sizes: impl Iterator<Item = u64>) -> Vec<u8> {

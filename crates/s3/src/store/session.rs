@@ -23,6 +23,9 @@ pub(crate) const TRIES: usize = 8;
 /// memory. A single user may run one fewer, so that one slot remains for other users.
 const MAX_COPIES: usize = 4;
 
+/// How long a copy waits for its turn. SDKs give up after a minute, but retry a refusal.
+const MAX_WAIT_TO_COPY: std::time::Duration = std::time::Duration::from_secs(45);
+
 /// The maximum number of cached clients in `Store::granted`.
 const MAX_GRANTED: usize = 1024;
 
@@ -219,11 +222,15 @@ impl Session {
     }
 
     /// Waits until the user may start another copy that transfers content. Hold the returned permits during the copy.
-    pub(crate) async fn turn_to_copy(&self) -> [Option<SemaphorePermit<'_>>; 2] {
-        [
-            self.copies.acquire().await.ok(),
-            self.store.copies.acquire().await.ok(),
-        ]
+    pub(crate) async fn turn_to_copy(&self) -> Result<[Option<SemaphorePermit<'_>>; 2]> {
+        let turn = async {
+            [
+                self.copies.acquire().await.ok(),
+                self.store.copies.acquire().await.ok(),
+            ]
+        };
+        let waited = tokio::time::timeout(MAX_WAIT_TO_COPY, turn).await;
+        waited.map_err(|_| StoreError::Contended("too many other copies are running".to_owned()))
     }
 
     /// Returns the `Target` that addresses a bucket in requests to the MetaServers.

@@ -199,3 +199,7 @@ pub const WITH_USER_INDEXES: u32 = 17;
 pub const WITH_SIGN_ON: u32 = 17;
 /// A user can have the right to follow the cluster with a backup, and a backup recalls write leases softly.
 pub const WITH_FOLLOWERS: u32 = 17;
+
+/// Only a bucket's administrator can approve the public ACL of an object, and the state records which directories are new
+/// enough to require that.
+pub const WITH_APPROVED_ACLS: u32 = 18;

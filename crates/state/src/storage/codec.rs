@@ -199,6 +199,9 @@ struct CountersRecord {
     last_erased: u64,
     #[prost(message, repeated, tag = "30")]
     corrections: Vec<minfs_proto::v1::ClockCorrection>,
+    /// Added in format 18.
+    #[prost(uint64, optional, tag = "31")]
+    guards_acls_from: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -510,6 +513,7 @@ pub fn encode_counters(counters: Counters) -> Vec<u8> {
         coded_below: counters.coded_below,
         encryption_required: counters.encryption_required,
         last_erased: counters.last_erased.0,
+        guards_acls_from: counters.guards_acls_from.map(|inode| inode.0),
         corrections: counters.corrections.all().to_vec(),
     })
 }
@@ -543,6 +547,7 @@ pub fn decode_counters(bytes: &[u8]) -> Result<Counters, StorageError> {
         coded_below: record.coded_below,
         encryption_required: record.encryption_required,
         last_erased: Stamp(record.last_erased),
+        guards_acls_from: record.guards_acls_from.map(InodeId),
         corrections: record.corrections.into_iter().collect(),
     })
 }

@@ -334,8 +334,13 @@ pub(super) fn node(
         }
         EntryKind::Directory => {
             node.set_kind(v1::Kind::Directory);
+            let counters = view.counters()?;
+            node.guards_acls = counters
+                .guards_acls_from
+                .is_some_and(|first| entry.inode >= first);
             let record = view.directory(entry.inode)?.filter(|_| at == Stamp::PRESENT);
             if let Some(record) = record {
+                node.quotas = counters.uncounted_from.is_none().then_some(record.quotas);
                 node.size = record.totals.bytes;
                 node.files = record.totals.files;
                 node.parent = record.parent.0;

@@ -124,8 +124,8 @@ impl Sender<'_> {
         })
     }
 
-    /// Returns the keys that have no current object and had a version permanently deleted since the cursor. Each key
-    /// comes with the ids of its deleted versions.
+    /// Returns the present state of the keys that had a version permanently deleted since the cursor. Each key comes
+    /// with the ids of its deleted versions.
     pub(super) async fn erased(&self) -> Result<Vec<(KeyChange, Vec<String>)>> {
         let path = format!("{}/{ERASED}", self.session.bucket_path(EVENTS));
         let after = self.after();
@@ -160,11 +160,7 @@ impl Sender<'_> {
                 .map(|(bucket, key)| self.present_state(bucket, key).boxed()),
         );
         let states: Vec<_> = stream::iter(states).buffered(AT_ONCE).try_collect().await?;
-        Ok(states
-            .into_iter()
-            .zip(names.into_values())
-            .filter(|(state, _)| state.node.is_none())
-            .collect())
+        Ok(states.into_iter().zip(names.into_values()).collect())
     }
 
     async fn was_directory(&self, path: &str) -> Result<bool> {

@@ -208,6 +208,7 @@ fn check_allowed(bucket: &AccessDocument, acl: &Acl) -> S3Result<()> {
 
 /// Checks that an object may have `acl`, and returns the value to store in the object's attributes.
 pub(crate) async fn for_object(
+    authorizer: &Authorizer,
     call: &Call,
     bucket: &AccessDocument,
     object: (&str, &str),
@@ -223,8 +224,18 @@ pub(crate) async fn for_object(
             "WRITE_ACP or FULL_CONTROL of an object for AllUsers",
         ));
     }
+    let is_approved = acl.is_public()
+        && bucket.guards_acls
+        && authorizer.in_bucket(object.0).await?.is_administered().await?;
+    if acl.is_public() && bucket.needs_approval() && !is_approved {
+        return Err(s3_error!(
+            AccessDenied,
+            "only the bucket's administrator may make an object public, unless she allows it with DeletePublicAccessBlock"
+        ));
+    }
     let mut stored = bucket.for_object(object.0, object.1, acl);
     if let Some(stored) = &mut stored {
+        stored.is_approved = is_approved;
         let own = call.session.store.own_session();
         let last = own.client().lagging().last_change(own.store.root.as_str()).await;
         stored.since = Some(last.map_err(StoreError::from)?.number());
@@ -364,7 +375,7 @@ pub(crate) async fn put_object_acl(
     .await?;
     let settings = call.session.bucket(at.0).await?;
     check_accepts_private(&settings.access.stored)?;
-    let acl = for_object(&call, &settings.access.stored, at, acl).await?;
+    let acl = for_object(&authorizer, &call, &settings.access.stored, at, acl).await?;
     if acl != object.attributes.acl {
         fields::set_field(&call.session, at, &object, "acl", fields::json_of(acl)).await?;
     }

@@ -335,7 +335,12 @@ impl InBucket<'_> {
                     return self.check_owner(&call).await.map(|()| (call, object));
                 }
                 Err(failure) if failure.is_denied() => failure.into(),
-                Err(failure) => return Err(self.told(key, failure, call_for(None).err())),
+                Err(failure) => {
+                    return Err(match call_for(None) {
+                        Ok(call) => self.told(&call, key, failure).await,
+                        Err(refusal) => refusal,
+                    });
+                }
             },
             Err(refusal) => refusal,
         };
@@ -395,14 +400,23 @@ impl InBucket<'_> {
         self.settings.access.decide(&question, None) == Verdict::Allow
     }
 
-    /// Chooses the error to report when an object was not found. As in AWS, an anonymous client that may not list the
-    /// bucket gets `AccessDenied`, so it cannot learn which keys exist.
-    fn told(&self, key: &str, failure: StoreError, refusal: Option<S3Error>) -> S3Error {
-        match refusal {
-            Some(refusal) => refusal,
-            None if self.user().is_some() || is_passing(&failure) || self.may_list(key) => failure.into(),
-            None if self.has(Quirk::AnonymousPolicy) => failure.into(),
-            None => not_public(),
+    /// Chooses the error to report when an object was not found. As in AWS, a caller who may not list the bucket gets
+    /// `AccessDenied`, so she cannot learn which keys exist.
+    async fn told(&self, call: &Call, key: &str, failure: StoreError) -> S3Error {
+        if is_passing(&failure) || self.may_list(key) || self.has(Quirk::AnonymousPolicy) {
+            return failure.into();
+        }
+        if self.user().is_none() {
+            return not_public();
+        }
+        if call.session.by_policy.is_empty() {
+            return failure.into();
+        }
+        // A policy has allowed the read. Only her own right to read includes the right to list.
+        let own = &self.authorizer.call.session;
+        match versions::existing(own, self.name, key, None, Find::Attributes).await {
+            Err(refusal) if refusal.is_denied() || is_passing(&refusal) => refusal.into(),
+            Ok(_) | Err(_) => failure.into(),
         }
     }
 }

@@ -41,7 +41,18 @@ macro_rules! deletions {
 deletions! {
     delete_bucket_ownership_controls: DeleteBucketOwnershipControlsInput => DeleteBucketOwnershipControlsOutput, ownership;
     delete_bucket_policy: DeleteBucketPolicyInput => DeleteBucketPolicyOutput, policy;
-    delete_public_access_block: DeletePublicAccessBlockInput => DeletePublicAccessBlockOutput, block;
+}
+
+pub(crate) async fn delete_public_access_block(
+    call: &Call,
+    request: S3Request<DeletePublicAccessBlockInput>,
+) -> S3Result<S3Response<DeletePublicAccessBlockOutput>> {
+    let remove = |stored: &mut AccessDocument| {
+        stored.block = None;
+        stored.is_unblocked = stored.guards_acls;
+        Ok(())
+    };
+    change(call, &request.input.bucket, remove).await
 }
 
 pub(crate) async fn get_bucket_policy(

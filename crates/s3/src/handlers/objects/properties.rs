@@ -93,7 +93,14 @@ pub(crate) async fn new_object(
     if stored.ownership == Some(Ownership::BucketOwnerPreferred) && is_for_owner {
         (owner, acl) = (call.bucket_owner(bucket).await?, Acl::default());
     }
-    attributes.acl = for_object(&call, stored, (bucket, key), resolved(&call, acl, &owner).await?).await?;
+    attributes.acl = for_object(
+        authorizer,
+        &call,
+        stored,
+        (bucket, key),
+        resolved(&call, acl, &owner).await?,
+    )
+    .await?;
     // Store the owner's name explicitly, because a file keeps its uid when another user overwrites it.
     if call.user().is_none() || call.session.store.has_several_users().await? {
         attributes.owner = Some(owner);

@@ -97,12 +97,13 @@ pub(crate) async fn copy(
         renamed: None,
         content: source.attributes.content.clone().map(|content| OfContent {
             upload: None,
+            completed_at: None,
             ..content
         }),
         ..object.attributes
     };
     if object.customer_key.is_some() || source.attributes.sealed().is_some() {
-        let _turn = session.turn_to_copy().await;
+        let _turn = session.turn_to_copy().await?;
         let of_source = source.checksum().map(|checksum| checksum.algorithm);
         let content = SourceRange::new(source, 0..source.size(), algorithm.or(of_source.as_deref()));
         attributes.content = None;
@@ -174,7 +175,7 @@ async fn other_checksum(
     {
         return Ok(None);
     }
-    let _turn = session.turn_to_copy().await;
+    let _turn = session.turn_to_copy().await?;
     let mut content = source.read(0..source.size());
     while let Some(chunk) = content.next().await {
         summing.add(&chunk?);

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use minfs_client::proto::objects::object_keys::{ATTRIBUTES, version_id};
+use minfs_client::proto::objects::object_keys::{APPROVED_ACL, ATTRIBUTES, version_id};
 use minfs_client::proto::v1::ChangeVersion;
 use minfs_client::{AttributeChange, Node, Operation, Reason};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
+use crate::policy::acl::ObjectAcl;
 use crate::store::attributes::{Attributes, stored_at};
 use crate::store::directories::{require, set_attributes};
 use crate::store::error::{Result, StoreError};
@@ -22,14 +23,27 @@ pub(crate) fn change_of(node: &Node, field: &str, value: Option<Box<RawValue>>) 
     let stored = node.extended.get(ATTRIBUTES).filter(is_valid);
     let fields = stored.and_then(|json| serde_json::from_slice(json).ok());
     let mut fields: BTreeMap<String, Box<RawValue>> = fields.unwrap_or_default();
+    let mut change = AttributeChange::default();
+    if field == "acl" {
+        match proof_in(value.as_deref()) {
+            Some(proof) => drop(change.set_extended.insert(APPROVED_ACL.to_owned(), proof)),
+            None if node.extended.contains_key(APPROVED_ACL) => {
+                change.remove_extended.push(APPROVED_ACL.to_owned())
+            }
+            None => (),
+        }
+    }
     fields.remove(field);
     fields.extend(value.map(|value| (field.to_owned(), value)));
-    let mut change = AttributeChange::default();
     match serde_json::to_vec(&fields).ok().filter(|_| !fields.is_empty()) {
         Some(json) => drop(change.set_extended.insert(ATTRIBUTES.to_owned(), json)),
         None => change.remove_extended.push(ATTRIBUTES.to_owned()),
     }
     change
+}
+
+fn proof_in(acl: Option<&RawValue>) -> Option<Vec<u8>> {
+    serde_json::from_str::<ObjectAcl>(acl?.get()).ok()?.proof()
 }
 
 pub(crate) fn json_of(value: Option<impl Serialize>) -> Option<Box<RawValue>> {
@@ -54,6 +68,13 @@ pub(crate) async fn set_field(
                 require(path, node.version),
                 set_attributes(path, change_of(node, field, value.clone())),
             ],
+            // `ChangeVersion` cannot store the proof, without which the version would silently stay private.
+            None if proof_in(value.as_deref()).is_some()
+                && session.bucket(bucket).await?.access.stored.needs_approval() =>
+            {
+                let why = "an older version can only be made public after DeletePublicAccessBlock";
+                return Err(StoreError::InvalidRequest(why.to_owned()));
+            }
             None => vec![Operation::ChangeVersion(ChangeVersion {
                 bucket: Some(session.bucket_target(bucket)),
                 key: key.to_owned(),

@@ -10,7 +10,7 @@ use minfs_client::proto::v1::{Compose, FilePart, Part as PartOfFile, Target, par
 use minfs_client::{AttributeChange, Error, Operation, Reason};
 use minfs_security::{from_hex, hex};
 
-use crate::store::attributes::{Copied, OfContent, stored_at};
+use crate::store::attributes::{Copied, OfContent, key_hash, stored_at};
 use crate::store::changes::write::{StoredObject, commit_as_expected, compose_with, condition_for_file};
 use crate::store::checksums::{StoredChecksum, checksum_of};
 use crate::store::clock::now_ms;
@@ -398,6 +398,7 @@ fn content_of(id: &str, upload: &Upload, parts: &[Part], wanted: &Completion) ->
         crc32c,
         mtime_ms: Some(now_ms()),
         etag: Some(etag_of_parts(parts)),
+        completed_at: Some(key_hash(&upload.key)),
         part_checksums: checksum
             .as_ref()
             .map_or_else(Vec::new, |checksum| part_checksums(parts, &checksum.algorithm)),

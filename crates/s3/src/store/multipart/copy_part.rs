@@ -36,7 +36,7 @@ pub(crate) async fn copy_part(
             "a part has {MAX_PUT} bytes at most, not {size}"
         )));
     }
-    let _turn = session.turn_to_copy().await;
+    let _turn = session.turn_to_copy().await?;
     let content = copy::SourceRange::new(source, range, None);
     Ok(uploads::put_part(session, part, content).await?.etag)
 }

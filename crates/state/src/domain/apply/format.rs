@@ -8,7 +8,9 @@ use minfs_proto::ids::InodeId;
 
 use crate::domain::access::{indexes, users};
 use crate::domain::command::{Applied, Outcome};
-use crate::domain::formats::{WITH_QUOTA_COUNTS, WITH_USER_INDEXES, WITH_USERS, WITH_VERSIONS};
+use crate::domain::formats::{
+    WITH_APPROVED_ACLS, WITH_QUOTA_COUNTS, WITH_USER_INDEXES, WITH_USERS, WITH_VERSIONS,
+};
 use crate::domain::history::adoption;
 use crate::domain::tables::Tables;
 
@@ -26,6 +28,9 @@ pub(crate) fn raise<T: Tables>(tables: &mut T, format: u32) -> Result<Applied, T
     }
     if counters.format < WITH_QUOTA_COUNTS && format >= WITH_QUOTA_COUNTS && counters.quotas {
         counters.uncounted_from = Some(InodeId::ROOT);
+    }
+    if counters.format < WITH_APPROVED_ACLS && format >= WITH_APPROVED_ACLS {
+        counters.guards_acls_from = Some(InodeId(counters.next_inode));
     }
     counters.format = counters.format.max(format);
     tables.put_counters(counters)?;

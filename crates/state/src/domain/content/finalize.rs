@@ -24,7 +24,7 @@ use crate::domain::history::change_versions::{store, what_stays};
 use crate::domain::history::inode_names::unlinked;
 use crate::domain::history::past::{ChangeContext, has_versions, keep_as_it_was, replace, retire_as};
 use crate::domain::history::thinning::is_unseen;
-use crate::domain::names::carry::{Operation, carry, inherit_group};
+use crate::domain::names::carry::{Operation, carry, drop_false_approval, inherit_group};
 use crate::domain::names::inodes::{Revision, check_other_names, spread};
 use crate::domain::names::namespace::set_attributes_of;
 use crate::domain::state::{
@@ -113,7 +113,7 @@ pub(crate) fn finalize<T: Tables>(
     entry.inode = inode;
     if let Some(old) = old.filter(|_| ended.is_none())
         && is_locked(tables, context.now_ms, old)?
-        && (old.kind != entry.kind || !has_same_metadata(&old.attributes, &entry.attributes))
+        && (old.kind != entry.kind || !has_same_metadata(context.format, &old.attributes, &entry.attributes))
     {
         return Ok(Err(refusals::locked(target).into()));
     }
@@ -257,7 +257,15 @@ pub(crate) fn next_version<T: ReadTables>(
         (Some(_), Successor::New(_, operation)) => carry(context, &mut entry.attributes, operation),
         (Some(_), Successor::Rewritten | Successor::Modified) => {}
     }
-    Ok(set_attributes_of(&mut entry, change).map(|()| entry))
+    allowed!(set_attributes_of(&mut entry, change));
+    drop_false_approval(
+        tables,
+        context,
+        (place.directory, &place.name),
+        &mut entry.attributes,
+        change,
+    )?;
+    Ok(Ok(entry))
 }
 
 pub(crate) fn check_condition(target: &Target, place: &Dentry, condition: Condition) -> Result<(), Refusal> {

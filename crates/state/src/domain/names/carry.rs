@@ -6,13 +6,14 @@
 use minfs_proto::ids::InodeId;
 use minfs_proto::modes::{CAPABILITY, without_setuid};
 use minfs_proto::objects::object_keys::{
-    ATTRIBUTES, BUCKET_SETTINGS, BUCKET_TAGS, CORS, LIFECYCLE, NOTIFICATION, PART_SIZES, acl_place, key_of,
+    APPROVED_ACL, ATTRIBUTES, BUCKET_SETTINGS, BUCKET_TAGS, CORS, LIFECYCLE, NOTIFICATION, PART_SIZES,
+    acl_place, key_of,
 };
 
 use crate::domain::command::AttributeChange;
-use crate::domain::formats::WITH_CARRIED_ATTRIBUTES;
+use crate::domain::formats::{WITH_APPROVED_ACLS, WITH_CARRIED_ATTRIBUTES};
 use crate::domain::history::past::ChangeContext;
-use crate::domain::state::{Attributes, Entry};
+use crate::domain::state::{Attributes, Entry, Right};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::object_lock::fields_of;
 
@@ -63,6 +64,9 @@ pub(crate) fn carry(context: ChangeContext<'_>, attributes: &mut Attributes, ope
         }
     };
     remove(attributes, fields, extended);
+    if context.format >= WITH_APPROVED_ACLS && fields.contains(&"acl") {
+        attributes.extended.remove(APPROVED_ACL);
+    }
     let is_write = matches!(operation, Operation::Overwrite | Operation::Edit);
     if is_write {
         attributes.author = context.author();
@@ -84,15 +88,26 @@ pub(crate) fn carry(context: ChangeContext<'_>, attributes: &mut Attributes, ope
 pub(crate) fn acl_applies_at<T: ReadTables>(
     tables: &T,
     attributes: &Attributes,
-    mut directory: InodeId,
+    directory: InodeId,
     name: &str,
 ) -> Result<bool, T::Error> {
     let fields = fields_of(attributes.extended.get(ATTRIBUTES)).unwrap_or_default();
-    let acl = fields
-        .get("acl")
-        .and_then(|acl| serde_json::from_str::<serde_json::Value>(acl.get()).ok());
-    let Some(place) = acl.as_ref().and_then(|acl| acl["of"].as_str()) else {
+    let Some(acl) = fields.get("acl") else {
         return Ok(false);
+    };
+    Ok(bucket_of_acl(tables, acl.get().as_bytes(), directory, name)?.is_some())
+}
+
+/// Returns the ancestor directory for which, as the bucket, `acl` was set on `name` in `directory`.
+fn bucket_of_acl<T: ReadTables>(
+    tables: &T,
+    acl: &[u8],
+    mut directory: InodeId,
+    name: &str,
+) -> Result<Option<InodeId>, T::Error> {
+    let acl = serde_json::from_slice::<serde_json::Value>(acl).unwrap_or_default();
+    let Some(place) = acl["of"].as_str() else {
+        return Ok(None);
     };
     let mut path = name.to_owned();
     while let Some(record) = tables.directory(directory)? {
@@ -101,11 +116,37 @@ pub(crate) fn acl_applies_at<T: ReadTables>(
             .iter()
             .any(|inode| acl_place(*inode, &record.name, &key) == place)
         {
-            return Ok(true);
+            return Ok(Some(directory));
         }
         (directory, path) = (record.parent, format!("{}/{path}", record.name));
     }
-    Ok(false)
+    Ok(None)
+}
+
+/// Removes the attribute [`APPROVED_ACL`] if `change` has set it, unless the caller administers the bucket for which the
+/// ACL was set. The change is not refused, because programs that copy or restore a file send all its attributes.
+pub(crate) fn drop_false_approval<T: ReadTables>(
+    tables: &T,
+    context: ChangeContext<'_>,
+    (directory, name): (InodeId, &str),
+    attributes: &mut Attributes,
+    change: &AttributeChange,
+) -> Result<(), T::Error> {
+    if context.format < WITH_APPROVED_ACLS {
+        return Ok(());
+    }
+    let Some(Some(acl)) = change.extended.get(APPROVED_ACL) else {
+        return Ok(());
+    };
+    let to_administer = context.access.to(Right::Administer);
+    let is_approved = match bucket_of_acl(tables, acl, directory, name)? {
+        Some(bucket) => to_administer.is_met(tables, bucket, "", None)?,
+        None => false,
+    };
+    if !is_approved {
+        attributes.extended.remove(APPROVED_ACL);
+    }
+    Ok(())
 }
 
 /// Drops the S3 ACL of a renamed bucket if the bucket has a policy. The policy refers to the old bucket name, so its

@@ -242,7 +242,7 @@ fn allowed_revision<T: ReadTables>(
     revision: Revision,
 ) -> Result<Revision, T::Error> {
     let is_harmless = || match revision {
-        Revision::Attributes => has_same_metadata(&old.attributes, &new.attributes),
+        Revision::Attributes => has_same_metadata(context.format, &old.attributes, &new.attributes),
         Revision::Content { is_same_save, .. } => {
             is_same_save && follows_within(context, old, LONGEST_PAUSE_MS)
         }

@@ -1,7 +1,7 @@
 //! Applies the metadata operations that only mounts use: hard links, unnamed files, whiteouts, and attribute changes by
 //! inode.
 
-use super::carry::{Operation, acl_applies_at, carry};
+use super::carry::{Operation, acl_applies_at, carry, drop_false_approval};
 use crate::domain::formats::WITH_RENAME_STAMPS;
 use minfs_proto::errors::refusals;
 use minfs_proto::limits::MAX_NAMES;
@@ -103,6 +103,13 @@ pub(crate) fn create_unnamed<T: Tables>(
         None,
         attributes
     )?);
+    drop_false_approval(
+        tables,
+        context,
+        (place.directory, &place.name),
+        &mut entry.attributes,
+        attributes,
+    )?;
     entry.origin.ctime = context.ctime();
     keep_unnamed(tables, context, (place.directory, &place.name), &entry)?;
     Ok(Ok(Outcome::Created { inode: entry.inode }))
@@ -174,6 +181,7 @@ pub(crate) fn set_inode<T: Tables>(
     let record = tables.directory(found.entry.inode)?;
     let mut entry = old.clone();
     allowed!(set_attributes_of(&mut entry, change));
+    drop_false_approval(tables, context, found.place(), &mut entry.attributes, change)?;
     if let Some(mtime) = mtime {
         // An entry without a stored atime reports its mtime as the atime. Store the old value, so that the atime does
         // not change with the mtime.

@@ -7,7 +7,7 @@ use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
 use minfs_proto::objects::object_keys::{IMPLICIT, UPLOADS, VERSIONING};
 
-use super::carry::inherit_group;
+use super::carry::{drop_false_approval, inherit_group};
 use super::inodes::{Revision, is_short_lived, spread};
 use crate::domain::access::rights::Demand;
 use crate::domain::blocks::pieces::remove_references;
@@ -132,6 +132,13 @@ pub(crate) fn new_entry<T: Tables>(
     }
     let mut entry = allowed!(unplaced_entry(tables, context, kind, special, attributes)?);
     inherit_group(tables, context, directory, &mut entry, attributes)?;
+    drop_false_approval(
+        tables,
+        context,
+        (directory, name),
+        &mut entry.attributes,
+        attributes,
+    )?;
     if entry.is_directory() {
         place_new_directory(tables, entry.inode, directory, name, entry.mtime())?;
     }
@@ -394,7 +401,10 @@ pub(crate) fn set_attributes<T: Tables>(
     };
     entry.set_mtime(change.mtime_ms.map_or(old.mtime(), Time::of_ms));
     allowed!(set_attributes_of(&mut entry, change));
-    if is_locked(tables, context.now_ms, &old)? && !has_same_metadata(&old.attributes, &entry.attributes) {
+    drop_false_approval(tables, context, (directory, &name), &mut entry.attributes, change)?;
+    if is_locked(tables, context.now_ms, &old)?
+        && !has_same_metadata(context.format, &old.attributes, &entry.attributes)
+    {
         return Ok(Err(refusals::locked(target).into()));
     }
     if let Some(mtime_ms) = change.mtime_ms

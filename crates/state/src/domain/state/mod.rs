@@ -505,6 +505,8 @@ pub struct Counters {
     /// The stamp of the last permanent deletion. It is stored here because such a deletion leaves no trace in the
     /// history.
     pub last_erased: Stamp,
+    /// The first inode of format 18. In a bucket with this or a later inode, a public ACL needs the administrator's approval.
+    pub guards_acls_from: Option<InodeId>,
     /// The mapping to real times for stamps that were assigned while the stamps were ahead of the clock.
     pub corrections: Corrections,
 }
@@ -517,6 +519,7 @@ impl Default for Counters {
             coded_below: 0,
             encryption_required: false,
             last_erased: Stamp::default(),
+            guards_acls_from: None,
             corrections: Corrections::default(),
             next_inode: 2,
             next_block: 1,

@@ -16,12 +16,12 @@ use std::collections::BTreeMap;
 use chrono::{DateTime, Months};
 use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
-use minfs_proto::objects::object_keys::{ATTRIBUTES, CHANGING_FIELDS};
+use minfs_proto::objects::object_keys::{APPROVED_ACL, ATTRIBUTES, CHANGING_FIELDS};
 use serde_json::value::RawValue;
 
 use super::buckets::bucket_of;
 use crate::domain::command::{Refusal, Target};
-use crate::domain::formats::{WITH_DELETES_IN_LOCKED_BUCKETS, WITH_RETENTION_ON_MOVES};
+use crate::domain::formats::{WITH_APPROVED_ACLS, WITH_DELETES_IN_LOCKED_BUCKETS, WITH_RETENTION_ON_MOVES};
 use crate::domain::state::{
     Attributes, BucketLock, Counters, Directory, Entry, LockClock, LockTime, ObjectLock, Period, Stamp,
     Tenure,
@@ -311,7 +311,7 @@ pub(crate) fn fields_of(json: Option<&Vec<u8>>) -> Option<BTreeMap<String, Box<R
 
 /// Returns whether `old` and `new` have the same S3 metadata, ignoring the fields that may change under a lock. The
 /// metadata needs protection because clients store the keys of encrypted content there.
-pub(crate) fn has_same_metadata(old: &Attributes, new: &Attributes) -> bool {
+pub(crate) fn has_same_metadata(format: u32, old: &Attributes, new: &Attributes) -> bool {
     let stable = |attributes: &Attributes| {
         let fields = fields_of(attributes.extended.get(ATTRIBUTES))?.into_iter();
         let fields = fields.filter(|(name, _)| !CHANGING_FIELDS.contains(&name.as_str()));
@@ -320,7 +320,8 @@ pub(crate) fn has_same_metadata(old: &Attributes, new: &Attributes) -> bool {
         ))
     };
     let is_same = |name: &str| old.extended.get(name) == new.extended.get(name);
+    let may_change = |name: &str| format >= WITH_APPROVED_ACLS && name == APPROVED_ACL;
     let mut names = old.extended.keys().chain(new.extended.keys());
-    names.all(|name| !name.starts_with("s3.") || is_same(name))
+    names.all(|name| !name.starts_with("s3.") || is_same(name) || may_change(name))
         && (is_same(ATTRIBUTES) || stable(old).is_some_and(|old| Some(old) == stable(new)))
 }

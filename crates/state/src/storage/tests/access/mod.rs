@@ -1,4 +1,5 @@
 //! Users, their rights, and single sign-on.
 
+mod approved_acls;
 pub(super) mod sign_on;
 pub(super) mod users;
