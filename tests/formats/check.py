@@ -212,9 +212,11 @@ def test_a_person_of_a_shared_user_is_deleted_by_her_subject():
     recorded, (provider, option) = unpack_with_witness("16-network"), sign_on_with_console()
     serve_disks(["d1"], option)
     sign_in(provider, ANNA)
+    assert not readable(recorded["keys"]["bert"])
     assert "corp.SUBJECT" in run("minfs user delete corp.bert", 3)
     run(f"minfs user delete corp.{BERT['sub']}")
     assert refusal(sign_in, provider, BERT | {"iat": FIRST_TOKEN}, "ops").startswith("AccessDenied")
+    sign_in(provider, BERT | {"iat": int(time.time()) + 2}, "ops")
     assert not readable(recorded["keys"]["bert"])
 
 

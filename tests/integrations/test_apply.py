@@ -105,6 +105,39 @@ class Apply(unittest.TestCase):
             ],
         )
 
+    def test_a_file_can_remove_grants_and_keys_without_pruning_the_rest(self):
+        site = sites.Server()
+        key = site.add_user("anna", "write /photos/a", "read /photos/b", "read /", "backup /")
+        kept = site.add_key("anna")
+        site.add_user("other", "read /")
+        setup = saved({"users": {"anna": {"prune_grants": True, "backup": True, "grants": {"/photos/b": "read"}}}, "deleted_keys": [key[0]]})
+        changes(site, setup)
+        users = {user["name"]: user for user in site.json("user", "list")["users"]}
+        self.assertEqual([f"{it['right']} {it['path']}" for it in users["anna"]["grants"]], ["read /photos/b", "backup /"])
+        self.assertEqual([it["id"] for it in users["anna"]["keys"]], [kept[0]])
+        self.assertIn("other", users)
+        self.assertEqual(changes(site, setup), [])
+
+    def test_a_user_is_shown_with_what_policies_and_acls_say(self):
+        site = sites.Server()
+        site.add_user("anna")
+        site.add_user("bert")
+        statements = [
+            STATEMENT | {"Principal": {"AWS": "anna"}},
+            STATEMENT | {"Principal": {"AWS": "bert"}, "Action": "s3:PutObject"},
+            STATEMENT | {"Effect": "Deny", "Resource": "arn:aws:s3:::photos/secret"},
+        ]
+        changes(site, saved({"buckets": {"photos": {"policy": {"Statement": statements}}, "notes": {}}}))
+        site.s3.put_bucket_acl(Bucket="notes", GrantWrite="id=anna")
+        site.s3.put_object(Bucket="notes", Key="a", GrantReadACP="id=anna")
+        site.s3.put_object(Bucket="notes", Key="b", GrantRead="id=bert")
+        self.assertEqual(site.minfs("user", "show", "anna").decode().splitlines()[1:], [
+            "S3 allows ListMultipartUploadParts, AbortMultipartUpload, DeleteObject, PutObject on notes, notes/* (the ACL of notes)",
+            "S3 allows GetObjectAcl, GetObjectVersionAcl on notes/a (the ACL of the object)",
+            "S3 allows GetObject on photos/* (statement 1 of the policy of photos)",
+            "S3 denies GetObject on photos/secret (statement 3 of the policy of photos)",
+        ])
+
     def test_the_right_backup_is_given_and_pruned_apart_from_a_grant_at_the_root(self):
         site = sites.Server()
         for rights in (["backup"], [], ["read", "backup"], ["read"], ["backup"], ["read", "backup"], ["backup"], ["read"]):

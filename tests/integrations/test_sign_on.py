@@ -140,6 +140,27 @@ class OneServer(unittest.TestCase):
             self.s3(**old, iat=int(time.time()) + 2).list_objects(Bucket="shared")
             self.assertNotIn(None, [code_of(it.list_objects, Bucket="shared") for it in clients])
 
+    def test_a_person_of_a_shared_user_is_deleted_by_a_former_name_or_her_subject(self):
+        self.site.add_user("ops", "read /shared")
+        for sub, deleted in [("1", "old1"), ("auth0|ö", "auth0|ö")]:
+            old, new = ({"sub": sub, "preferred_username": age + sub[0], "groups": ["operators"]} for age in ["old", "new"])
+            clients, token = [self.s3(**old), self.s3(**new)], self.provider.token(**new)
+            self.assertIn(b"act as ops", self.site.attempt("user", "token", f"corp.new{sub[0]}").stderr)
+            self.assertEqual(self.site.json("user", "delete", f"corp.{deleted}")["also_deleted"], [f"corp.new{sub[0]}"])
+            self.assertNotIn(None, [code_of(it.list_objects, Bucket="shared") for it in clients])
+            self.assertEqual(code_of(assume, sts=self.sts, token=token), "AccessDenied")
+        self.assertEqual(self.site.json("user", "show", "ops")["people"], [])
+
+    def test_a_person_who_has_never_signed_in_is_reported_and_kept_out(self):
+        self.s3(**ANNA)
+        for name, claims in [("Jörg", {"sub": "2", "preferred_username": "Jörg"}), ("a|3", {"sub": "a|3"})]:
+            person = ANNA | {"preferred_username": "carl"} | claims
+            token = self.provider.token(**person)
+            done = self.site.attempt("user", "delete", f"corp.{name}")
+            self.assertEqual((done.returncode, b"corp.SUBJECT" in done.stderr), (3, True), done)
+            self.assertEqual(code_of(assume, sts=self.sts, token=token), "AccessDenied")
+            self.s3(**person, iat=int(time.time()) + 2).list_objects(Bucket="shared")
+
     def test_a_rule_can_have_the_most_grants_and_the_list_of_users_has_pages(self):
         folders = [f"{'folder/' * 100}{number}" for number in range(256)]
         self.site.minfs("mkdir", "-p", f"/shared/{folders[-1]}")

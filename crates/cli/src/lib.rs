@@ -171,7 +171,7 @@ fn start_log(is_service: bool) {
                 "[{now} {:<5} {}] {}\n",
                 event.level(),
                 event.target(),
-                event.args()
+                minfs_daemon::observability::escape::printable(&event.args().to_string())
             );
             io::Write::write_all(out, line.as_bytes())
         })

@@ -153,6 +153,7 @@ calls! {
     Read check_key(admin::CheckKeyRequest) -> admin::CheckKeyResponse = CheckKey;
     Read set_sign_on_rules(admin::SetSignOnRulesRequest) -> admin::SetSignOnRulesResponse = SetSignOnRules;
     Read sign_in(admin::SignInRequest) -> admin::SignInResponse = SignIn;
+    Read sign_out(admin::SignOutRequest) -> admin::SignOutResponse = SignOut;
     Read locate_blocks(admin::LocateBlocksRequest) -> admin::LocateBlocksResponse = LocateBlocks;
     Read seal_block(admin::SealBlockRequest) -> admin::SealBlockResponse = SealBlock;
     Read discard_replica(admin::DiscardReplicaRequest) -> admin::DiscardReplicaResponse = DiscardReplica;

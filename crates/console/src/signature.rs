@@ -62,7 +62,7 @@ pub(crate) struct SessionCookie {
     /// Whether pages show the links for administrators. This flag gives no rights: the MetaServers decide what is
     /// allowed.
     pub is_administrator: bool,
-    /// A [`random`] string that tells this session from all others.
+    /// The cluster's epoch and a [`random`] string, which tell this session from all others.
     pub id: String,
 }
 

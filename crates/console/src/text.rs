@@ -1,12 +1,12 @@
 //! Formats sizes, times and names for the pages. The templates HTML-escape all results, except [`Time`] and [`Icon`].
 
-use std::borrow::Cow;
 use std::fmt;
 
 use askama::filters::HtmlSafe;
 use chrono::{DateTime, Utc};
 use encoding_rs::{UTF_8, WINDOWS_1252};
 use minfs_client::Moment;
+pub(crate) use minfs_daemon::observability::escape::printable as shown;
 use unicode_normalization::UnicodeNormalization;
 
 /// Formats a size, such as `1.5 MiB`.
@@ -34,23 +34,6 @@ pub(crate) fn number(number: u64) -> String {
 /// Formats a count with its noun, such as `1 item` or `2 items`.
 pub(crate) fn count(count: u64, noun: &str) -> String {
     format!("{} {noun}{}", number(count), if count == 1 { "" } else { "s" })
-}
-
-/// Makes a name safe to display, by escaping control characters and characters that change the text direction.
-pub(crate) fn shown(name: &str) -> Cow<'_, str> {
-    let is_hidden =
-        |c: char| c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    if !name.contains(is_hidden) {
-        return name.into();
-    }
-    let escape = |c: char| {
-        if is_hidden(c) {
-            c.escape_default().to_string()
-        } else {
-            c.to_string()
-        }
-    };
-    name.chars().map(escape).collect()
 }
 
 /// Normalizes a name for comparison with a filter: lower case, in Unicode form NFC.

@@ -161,9 +161,12 @@ impl Request {
             return Ok(None);
         };
         let is_signed_out = if works_in_outage {
-            self.console.sign_outs.contains_in_outage(&session).await?
+            self.console
+                .sign_outs
+                .contains_in_outage(&key.user, &session)
+                .await?
         } else {
-            self.console.sign_outs.contains(&session).await?
+            self.console.sign_outs.contains(&key.user, &session).await?
         };
         if is_signed_out {
             return Ok(None);

@@ -371,6 +371,7 @@ impl AdminService for Handler {
         check_key(CheckKeyRequest) -> CheckKeyResponse;
         set_sign_on_rules(SetSignOnRulesRequest) -> SetSignOnRulesResponse;
         sign_in(SignInRequest) -> SignInResponse;
+        sign_out(SignOutRequest) -> SignOutResponse;
         follow_state(FollowStateRequest) -> Self::FollowStateStream;
         report_follower(ReportFollowerRequest) -> ReportFollowerResponse;
         add_key(AddKeyRequest) -> AddKeyResponse;

@@ -21,9 +21,10 @@
 //! 8. `http`: connections, monitoring, host names and request signatures
 //! 9. [`public`]: shows and changes which paths are public, for `minfs public` and the console
 //! 10. [`exposure`]: finds the paths that a restore would make public
-//! 11. [`setup`]: configures a bucket as a file describes it, for `minfs apply`
-//! 12. [`import`]: copies buckets from another S3 server, for `minfs import`
-//! 13. `fuzzing`: the fuzz targets, which are not compiled into any server
+//! 11. [`rights`]: lists what policies and ACLs give to one user, for `minfs user show`
+//! 12. [`setup`]: configures a bucket as a file describes it, for `minfs apply`
+//! 13. [`import`]: copies buckets from another S3 server, for `minfs import`
+//! 14. `fuzzing`: the fuzz targets, which are not compiled into any server
 //!
 //! [`object_keys`](minfs_client::proto::objects::object_keys) explains how object keys map to paths.
 
@@ -38,6 +39,7 @@ mod memory;
 mod policy;
 pub mod presign;
 pub mod public;
+pub mod rights;
 mod settings;
 pub mod setup;
 mod store;

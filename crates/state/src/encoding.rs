@@ -14,6 +14,7 @@ use minfs_proto::raft as pb;
 use prost::Message;
 
 use crate::domain::command::{Command, Op, UpkeepOp};
+use crate::domain::formats::{WITH_FORMER_NAMES, WITH_SIGN_OUTS};
 use crate::domain::state::{BlockRun, Erasure, ServerMode, ServerStatus};
 
 mod buckets;
@@ -113,6 +114,8 @@ fn decode_all<P, T>(
 pub fn format_of(command: &Command) -> u32 {
     match &command.op {
         Op::Upkeep(UpkeepOp::RaiseFormat { format }) => BASE_FORMAT.max(*format),
+        Op::Upkeep(UpkeepOp::RevokePeople(_)) => WITH_FORMER_NAMES,
+        Op::Upkeep(UpkeepOp::SignOut(_)) => WITH_SIGN_OUTS,
         Op::Client(_) | Op::Group(_) | Op::Session(_) | Op::Upkeep(_) | Op::User(_) => BASE_FORMAT,
     }
 }

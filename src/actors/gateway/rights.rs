@@ -74,6 +74,8 @@ pub(super) fn rule_of(rpc: Rpc) -> Rule {
         Rpc::ChangeUser | Rpc::AddKey | Rpc::SetPastReplicas => Rule::Change,
         Rpc::GetKey | Rpc::CheckKey | Rpc::SetSignOnRules | Rpc::SignIn => Rule::Gateway,
         Rpc::GetNodeStatus | Rpc::ReportCondition | Rpc::GetMetrics | Rpc::GetBlockSizes => Rule::Status,
+        // The console of an open cluster has no certificate, so it does not count as a gateway.
+        Rpc::SignOut => Rule::Status,
         Rpc::CheckFiles
         | Rpc::GetUpkeep
         | Rpc::GetFaultTolerance

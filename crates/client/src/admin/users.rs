@@ -4,13 +4,15 @@ use std::fmt;
 
 use minfs_proto::admin::user_change::Change;
 use minfs_proto::admin::{
-    AddKeyRequest, ChangeUserRequest, FindUsersRequest, FindUsersResponse, GetKeyRequest, GetKeyResponse,
-    KeyLabel, SetSignOnRulesRequest, SignInRequest, SignInResponse, User, UserChange,
+    AddKeyRequest, ChangeUserRequest, ChangeUserResponse, ConsoleSession, FindUsersRequest,
+    FindUsersResponse, GetKeyRequest, GetKeyResponse, KeyLabel, SetSignOnRulesRequest, SignInRequest,
+    SignInResponse, SignOutRequest, SignOutResponse, User, UserChange,
 };
 use minfs_security::Token;
+use tonic::Code;
 
 use crate::client::Client;
-use crate::{Result, rpc};
+use crate::{Error, Result, rpc};
 
 /// A new key of a user. S3 clients call the two parts access key id and secret access key.
 #[derive(Clone, PartialEq, Eq)]
@@ -70,10 +72,10 @@ impl Client {
     /// Adds, changes or deletes a user.
     ///
     /// # Errors
-    /// - [`Error::Denied`](crate::Error::Denied) if the caller lacks the right for this change.
-    /// - [`Error::NotFound`](crate::Error::NotFound) if the user to change does not exist.
-    /// - [`Error::AlreadyExists`](crate::Error::AlreadyExists) if the user to add exists.
-    /// - [`Error::FailedPrecondition`](crate::Error::FailedPrecondition) if nobody could administer the cluster
+    /// - [`Error::Denied`] if the caller lacks the right for this change.
+    /// - [`Error::NotFound`] if the user to change does not exist.
+    /// - [`Error::AlreadyExists`] if the user to add exists.
+    /// - [`Error::FailedPrecondition`] if nobody could administer the cluster
     ///   afterwards.
     ///
     /// # Examples
@@ -99,14 +101,31 @@ impl Client {
                 user: name.to_owned(),
                 change: Some(change),
             }),
+            typed_name: String::new(),
         };
         rpc::change_user(self, request).await.map(drop)
+    }
+
+    /// Deletes the user `name`, and tells which other people of single sign-on that name means. `typed_name` is
+    /// `PROVIDER.PERSON` as the provider spells it, which need not be a valid name of a user.
+    ///
+    /// # Errors
+    /// Fails as [`Self::change_user`] does.
+    pub async fn delete_user(&self, name: &str, typed_name: &str) -> Result<ChangeUserResponse> {
+        let request = ChangeUserRequest {
+            change: Some(UserChange {
+                user: name.to_owned(),
+                change: Some(Change::Delete(true)),
+            }),
+            typed_name: typed_name.to_owned(),
+        };
+        rpc::change_user(self, request).await
     }
 
     /// Lists all users. A caller who is not an administrator of the cluster sees only its own user.
     ///
     /// # Errors
-    /// Returns [`Error::Denied`](crate::Error::Denied) if the servers do not accept the caller's credentials.
+    /// Returns [`Error::Denied`] if the servers do not accept the caller's credentials.
     pub async fn users(&self) -> Result<Vec<User>> {
         let mut users = Vec::<User>::new();
         loop {
@@ -165,6 +184,33 @@ impl Client {
         rpc::sign_in(self, request).await
     }
 
+    /// Ends a session of the console.
+    #[doc(hidden)]
+    pub async fn sign_out(&self, session: ConsoleSession) -> Result<()> {
+        let request = SignOutRequest {
+            session: Some(session),
+            only_asks: false,
+        };
+        rpc::sign_out(self, request).await.map(drop)
+    }
+
+    /// Asks whether a session of the console was signed out.
+    #[doc(hidden)]
+    pub async fn check_session(&self, session: ConsoleSession) -> Result<SignOutResponse> {
+        let request = SignOutRequest {
+            session: Some(session),
+            only_asks: true,
+        };
+        match rpc::sign_out(self, request).await {
+            // No sign-out can be stored while a MetaServer of the previous release is a member.
+            Err(Error::Server {
+                code: Code::Unimplemented,
+                ..
+            }) => Ok(SignOutResponse::default()),
+            answer => answer,
+        }
+    }
+
     /// Creates a random access key for `user`, and returns it. Save the secret, because users cannot read it again
     /// later.
     ///
@@ -203,8 +249,8 @@ impl Client {
     /// request signatures.
     ///
     /// # Errors
-    /// Returns [`Error::NotFound`](crate::Error::NotFound) for an unknown key, and
-    /// [`Error::Denied`](crate::Error::Denied) if the caller is not a gateway.
+    /// Returns [`Error::NotFound`] for an unknown key, and
+    /// [`Error::Denied`] if the caller is not a gateway.
     pub async fn key(&self, id: &str) -> Result<GetKeyResponse> {
         let request = GetKeyRequest { id: id.to_owned() };
         rpc::get_key(self, request).await

@@ -9,7 +9,7 @@ use crate::place::encode;
 use crate::response::{self, Response, redirect};
 use crate::signature::{self, SessionCookie, Signer};
 use crate::text::Time;
-use crate::visit::{Request, Visit};
+use crate::visit::{Identity, Request, Visit};
 
 /// How long a sign-in lasts, in seconds.
 pub(super) const LIFETIME: i64 = 12 * 3600;
@@ -109,7 +109,7 @@ pub(super) async fn sign_in(request: &Request, id: &str, key: &ScopedKey, next: 
         key: id.to_owned(),
         until_ms: Time::now().0 + LIFETIME * 1000,
         is_administrator: visible.sees_all,
-        id: signature::random(),
+        id: request.console.sign_outs.new_id().await?,
     };
     let mut response = redirect(own_view(next));
     set_cookie(
@@ -124,7 +124,8 @@ pub(super) async fn sign_in(request: &Request, id: &str, key: &ScopedKey, next: 
 
 pub(crate) async fn sign_out(visit: &Visit) -> Response {
     let request = &visit.request;
-    let mut response = match request.console.sign_outs.add(&visit.identity.session).await {
+    let Identity { viewer, session, .. } = &visit.identity;
+    let mut response = match request.console.sign_outs.add(&viewer.user, session).await {
         Ok(()) => redirect("login"),
         Err(why) => {
             let what = format!("you are signed out here, but the cluster has not stored that: {why}");

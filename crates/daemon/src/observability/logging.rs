@@ -26,6 +26,8 @@ use log::{LevelFilter, Record};
 use signal_hook::consts::SIGHUP;
 use signal_hook::iterator::Signals;
 
+use super::escape::printable;
+
 /// The log settings.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Logging {
@@ -218,14 +220,12 @@ fn default_level(directives: &str) -> LevelFilter {
         .unwrap_or(LevelFilter::Off)
 }
 
-/// Writes a record as one line, also if the message has line breaks, so that `grep` finds it.
+/// Writes a record as one line, also if the message has line breaks, so that `grep` finds it. A message
+/// can quote the text of a user, so its other control characters are escaped, too.
 fn line(out: &mut env_logger::fmt::Formatter, record: &Record<'_>) -> io::Result<()> {
     let time = Utc::now().to_rfc3339_opts(SecondsFormat::Millis, true);
-    let message = record
-        .args()
-        .to_string()
-        .replace('\n', "\\n")
-        .replace('\r', "\\r");
+    let message = record.args().to_string();
+    let message = printable(&message);
     writeln!(out, "{time} {:<5} {} {message}", record.level(), record.target())
 }
 
@@ -353,13 +353,13 @@ mod tests {
         let event = (
             Level::Info,
             "minfs::node",
-            ">>> This node became LEADER <<<\nand a second\r line",
+            ">>> This node became LEADER <<<\nand a second\r\x1b\u{202e} line",
         );
         let text = logged("info", None, &[event]);
         let (time, rest) = text.split_once(' ').unwrap();
         assert_eq!(
             rest,
-            "INFO  minfs::node >>> This node became LEADER <<<\\nand a second\\r line\n"
+            "INFO  minfs::node >>> This node became LEADER <<<\\nand a second\\r\\u{1b}\\u{202e} line\n"
         );
         assert_eq!(time.len(), "2025-01-31T12:00:00.123Z".len());
         assert!(time.ends_with('Z'));

@@ -17,6 +17,7 @@ use std::{fs, thread};
 use serde::Serialize;
 use signal_hook::consts::SIGHUP;
 
+use crate::observability::escape::write_json;
 use crate::observability::logging::{LogFile, LogThrottle, LoggingError};
 
 /// The default limit on the total size of all audit log files, in bytes.
@@ -148,7 +149,7 @@ impl Recorder {
     /// failed.
     pub fn write(&self, author: &Author, event: &AuditEvent, outcome: &str) {
         let Some(queue) = &self.queue else { return };
-        let line = serde_json::to_vec(&Line {
+        let line = Line {
             time: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
             user: cut(&author.name),
             proven: author.proven,
@@ -157,8 +158,9 @@ impl Recorder {
             path: cut(&event.path),
             to: event.to.as_deref().map(cut),
             outcome: cut(outcome),
-        });
-        if !line.is_ok_and(|line| queue.try_send(Message::Line(line)).is_ok()) {
+        };
+        let mut json = Vec::new();
+        if write_json(&mut json, &line).is_err() || queue.try_send(Message::Line(json)).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }

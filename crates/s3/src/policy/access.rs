@@ -191,7 +191,7 @@ pub(crate) enum Verdict {
 pub(crate) struct Access {
     pub(crate) stored: AccessDocument,
     pub(crate) policy: Policy,
-    is_unreadable: bool,
+    pub(crate) is_unreadable: bool,
     /// Whether all `Allow` statements are disabled, because the policy is public and the bucket has
     /// `RestrictPublicBuckets`.
     pub(crate) is_restricted: bool,
@@ -252,7 +252,7 @@ impl Access {
         }
     }
 
-    fn gives(&self, acl: &Acl, user: Option<&str>, wanted: Permission) -> bool {
+    pub(crate) fn gives(&self, acl: &Acl, user: Option<&str>, wanted: Permission) -> bool {
         self.stored.has_acls() && acl.gives(user, wanted, !self.stored.block().ignore_public_acls)
     }
 

@@ -40,7 +40,7 @@ pub(crate) enum Permission {
 impl Permission {
     /// Returns the permission that a bucket's ACL must grant to allow `action`, or `None` if a bucket's ACL cannot
     /// allow it.
-    pub(super) fn at_bucket(action: Action) -> Option<Self> {
+    pub(crate) fn at_bucket(action: Action) -> Option<Self> {
         use Action::*;
         match action {
             ListBucket | ListBucketMultipartUploads | ListBucketVersions => Some(Self::Read),
@@ -53,7 +53,7 @@ impl Permission {
 
     /// Returns the permission that an object's ACL must grant to allow `action`, or `None` if an object's ACL cannot
     /// allow it.
-    pub(super) fn at_object(action: Action) -> Option<Self> {
+    pub(crate) fn at_object(action: Action) -> Option<Self> {
         use Action::*;
         match action {
             GetObject | GetObjectAttributes | GetObjectVersion | GetObjectVersionAttributes => {

@@ -288,16 +288,21 @@ impl Statement {
         })
     }
 
+    /// Returns whether the principal includes `user`, who is `None` for an unsigned request.
+    pub(crate) fn is_for(&self, user: Option<&str>) -> bool {
+        let is_named = |users: &BTreeSet<String>| user.is_some_and(|user| users.contains(user));
+        self.users.as_ref().is_none_or(is_named) != self.is_for_other_users
+    }
+
     fn applies_to(&self, question: &Question<'_>) -> bool {
         let Question { user, resource, .. } = *question;
-        let is_named = |users: &BTreeSet<String>| user.is_some_and(|user| users.contains(user));
         let holds = |condition: &Condition| match (question.facts)(&condition.key) {
             Fact::Elsewhere => self.allows,
             // A condition that cannot be evaluated must not give access: it fails in an `Allow`, and holds in a `Deny`.
             Fact::Values(values) => condition.holds(&values, user).unwrap_or(!self.allows),
         };
         self.actions.has(question.action)
-            && self.users.as_ref().is_none_or(is_named) != self.is_for_other_users
+            && self.is_for(user)
             && self
                 .resources
                 .iter()

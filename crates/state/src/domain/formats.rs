@@ -199,3 +199,13 @@ pub const WITH_USER_INDEXES: u32 = 17;
 pub const WITH_SIGN_ON: u32 = 17;
 /// A user can have the right to follow the cluster with a backup, and a backup recalls write leases softly.
 pub const WITH_FOLLOWERS: u32 = 17;
+
+/// A person of single sign-on can be revoked by a former name, by her subject, or before her first sign-in. Her keys of
+/// release 0.6.0 act as a shared user only after she has signed in as that user.
+pub const WITH_FORMER_NAMES: u32 = 18;
+/// `keys_last` also ends the credentials of a person that belong to no session.
+pub const WITH_LAPSING_TOKENS: u32 = 18;
+/// A new user never gets the uid of another user, even of a deleted one, unless the command names it.
+pub const WITH_RETIRED_UIDS: u32 = 18;
+/// The state records the sessions of the console that were signed out.
+pub const WITH_SIGN_OUTS: u32 = 18;

@@ -236,6 +236,8 @@ fn upkeep_op_to_proto(op: &UpkeepOp) -> pb::command::Op {
         UpkeepOp::AskMountsToFlush => P::AskMountsToFlush(true),
         UpkeepOp::SetSignOnRules(rules) => P::SetSignOnRules(rules.clone()),
         UpkeepOp::RecordToken(token) => P::RecordToken(token.clone()),
+        UpkeepOp::RevokePeople(people) => P::RevokePeople(people.clone()),
+        UpkeepOp::SignOut(session) => P::SignOut(session.clone()),
         UpkeepOp::NoteKeyUses { keys } => P::NoteKeyUses(pb::NoteKeyUses {
             keys: keys
                 .iter()
@@ -417,6 +419,8 @@ fn op_from_proto(op: pb::command::Op) -> Result<Op, DecodeError> {
         P::AskMountsToFlush(_) => UpkeepOp::AskMountsToFlush,
         P::SetSignOnRules(rules) => UpkeepOp::SetSignOnRules(rules),
         P::RecordToken(token) => UpkeepOp::RecordToken(token),
+        P::RevokePeople(people) => UpkeepOp::RevokePeople(people),
+        P::SignOut(session) => UpkeepOp::SignOut(session),
         P::NoteKeyUses(pb::NoteKeyUses { keys }) => UpkeepOp::NoteKeyUses {
             keys: keys.into_iter().map(|key| (key.user, key.id)).collect(),
         },

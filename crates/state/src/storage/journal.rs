@@ -161,6 +161,7 @@ pub(super) fn is_news(op: &Op) -> bool {
                 | UpkeepOp::RequireEncryption(_)
                 | UpkeepOp::SetSignOnRules(_)
                 | UpkeepOp::RecordToken(_)
+                | UpkeepOp::RevokePeople(_)
         ),
     }
 }

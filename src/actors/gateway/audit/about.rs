@@ -94,6 +94,7 @@ about! {
     admin::CheckKeyRequest: it => it.id.clone();
     admin::SetSignOnRulesRequest: _it => String::new();
     admin::SignInRequest: _it => String::new();
+    admin::SignOutRequest: it => it.session.as_ref().map_or(String::new(), |session| session.user.clone());
     admin::FollowStateRequest: _it => String::new();
     admin::ReportFollowerRequest: _it => String::new();
     admin::GetKeyRequest: it => it.id.clone();

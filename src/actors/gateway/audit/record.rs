@@ -98,6 +98,11 @@ pub(crate) fn events_of(op: &Op, state: &StateReader) -> Vec<AuditEvent> {
             path: user.clone(),
             to: Some(format!("{change:?}")),
         }],
+        Op::Upkeep(UpkeepOp::SignOut(session)) => vec![AuditEvent {
+            operation: "sign_out".to_owned(),
+            path: session.user.clone(),
+            to: None,
+        }],
         Op::Upkeep(UpkeepOp::SetSignOnRules(rules)) => vec![AuditEvent {
             operation: "set_sign_on_rules".to_owned(),
             path: Vec::from_iter(rules.providers.iter().map(|it| &*it.name)).join(","),

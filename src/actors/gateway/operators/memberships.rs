@@ -5,18 +5,16 @@
 
 use minfs_client::keys::{Membership, Rules};
 use minfs_proto::admin::{SignOnProvider, SignOnRules, VerifiedToken};
-use minfs_proto::limits::is_membership_key;
+use minfs_proto::limits::{MEMBERSHIP_KEY, is_membership_key};
 use minfs_proto::sign_on::{person_of, tag_of_person};
 use minfs_security::Secrets;
 use minfs_state::domain::access::people::former_session;
-use minfs_state::domain::command::Refusal;
-use minfs_state::domain::state::{Index, RuleSet, User};
+use minfs_state::domain::state::{Index, User};
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::storage::StorageError;
 use minfs_state::storage::tables::StateView;
 
 use crate::gateway::access::guard::owner_of;
-use crate::gateway::scanner::ScanError;
 
 /// Returns the newest membership of `user`.
 pub(super) fn read(secrets: &Secrets, user: &User) -> Option<Membership> {
@@ -145,43 +143,19 @@ pub(super) fn amend(
     Ok(is_known)
 }
 
-/// Looks for `PROVIDER.SUBJECT` among the people of shared users who have shown no token since the upgrade. A membership
-/// has only a hash of each subject. Returns a token without claims, with which the person can be recorded.
-pub(super) fn find_unrecorded(
+/// Returns whether the person `id` has acted as a shared user under release 0.6.0, which stored only a tag of her id.
+pub(super) fn is_in_shared_user(
     view: &StateView<'_>,
     secrets: &Secrets,
-    name: &str,
-) -> Result<Option<VerifiedToken>, ScanError> {
-    let rules = view.sign_on_rules(RuleSet::Current)?.unwrap_or_default();
-    let (Some(provider), Some((_, subject))) = (rules.of_user(name), name.split_once('.')) else {
-        return Ok(None);
-    };
-    let id = Membership::person_id(&format!("{} {subject}", provider.issuer));
-    let mut shared_user = None;
-    for rule in &provider.rules {
-        let membership = view
-            .user(&rule.user)?
-            .and_then(|user| read(secrets, &user))
-            .unwrap_or_default();
-        for tag in membership.people.keys() {
-            if !view.indexed(Index::PersonTag, &format!("{tag}/"), 1)?.is_empty() {
-                continue;
-            }
-            if *tag == tag_of_person(&id) {
-                return Ok(Some(VerifiedToken {
-                    issuer: provider.issuer.clone(),
-                    identities: vec![id],
-                    name: name.to_owned(),
-                    ..VerifiedToken::default()
-                }));
-            }
-            shared_user = Some(&rule.user);
+    id: &str,
+) -> Result<bool, StorageError> {
+    let tag = tag_of_person(id);
+    for (_, name) in view.indexed(Index::Key, MEMBERSHIP_KEY, usize::MAX)? {
+        let shared = view.user(&name)?.filter(|user| person_of(&user.groups).is_none());
+        let membership = shared.and_then(|user| read(secrets, &user));
+        if membership.is_some_and(|it| it.people.contains_key(&tag)) {
+            return Ok(true);
         }
     }
-    let Some(user) = shared_user else {
-        return Ok(None);
-    };
-    Err(Refusal::not_found(format!(
-        "there is no user {name}. Some people who act as {user} have not signed in since the upgrade from 0.6.0, which stored no names. Delete such a person as {}.SUBJECT, with her id at the provider (the claim sub, or oid at Entra ID)", provider.name
-    )).into())
+    Ok(false)
 }

@@ -38,6 +38,7 @@ mod block_sizes;
 mod check_files;
 mod check_stop;
 mod data_servers;
+mod delete_person;
 mod encryption;
 mod erasure;
 mod find_users;
@@ -195,6 +196,13 @@ impl AdminService for OperatorService {
         request: Request<admin::SignInRequest>,
     ) -> Result<Response<admin::SignInResponse>, Status> {
         self.0.dispatch(request, sign_on::sign_in).await
+    }
+
+    async fn sign_out(
+        &self,
+        request: Request<admin::SignOutRequest>,
+    ) -> Result<Response<admin::SignOutResponse>, Status> {
+        self.0.dispatch(request, users::sign_out).await
     }
 
     async fn get_block_sizes(

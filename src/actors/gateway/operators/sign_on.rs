@@ -162,8 +162,9 @@ fn judge(
         .any(|it| it.rules_of(&request.role).next().is_some());
     let role = if is_role { &request.role } else { "" };
     let stored = view.person(token.person())?;
-    let is_known = memberships::amend(view, secrets, provider, token, now)? || stored.is_some();
+    let is_from_earlier_release = memberships::amend(view, secrets, provider, token, now)?;
     let person = admission::person_after(view, provider, token, now)?;
+    let is_known = is_from_earlier_release || stored.is_some() || person.revocations > 0;
     let mut sign_in = admission::admit(view, provider, &person, token, role, now)?;
     if sign_in.is_ok() && !is_known && !token.is_fresh && token.order(now) < request.refused {
         sign_in = Err(Rejection::outdated());
@@ -257,9 +258,15 @@ fn rights_of_key(
         let former = FormerSession::of(secrets, user, &session);
         found.signed_in = former.membership.signed_in;
         let Some(rules) = view.sign_on_rules(RuleSet::Current)? else {
-            // No gateway has stored any rules yet, so the grants in the membership are all that is known.
+            // No gateway has stored any rules yet, so the grants in the membership are all that is known. The
+            // people of a shared user get none, because nobody could delete them.
+            let is_named = former.person.is_empty();
             found.scope = Some(User {
-                grants: former.membership.all_grants().to_vec(),
+                grants: if is_named {
+                    former.membership.all_grants().to_vec()
+                } else {
+                    Vec::new()
+                },
                 ..User::default()
             });
             found.is_shared = !is_person;

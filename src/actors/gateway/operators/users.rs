@@ -1,21 +1,20 @@
-//! Handles `ChangeUser`, `AddKey` and `GetKey`, which manage users and their access keys.
+//! Handles `ChangeUser`, `AddKey`, `GetKey` and `SignOut`, which manage users, their access keys and their sessions.
 //!
 //! Invariant: the secret of a key is written to the Raft log only in encrypted form, and is sent in clear only to a
 //! gateway.
 
 use minfs_proto::admin::{
     AddKeyRequest, AddKeyResponse, ChangeUserRequest, ChangeUserResponse, GetKeyRequest, GetKeyResponse,
+    SignOutRequest, SignOutResponse,
 };
 use minfs_proto::limits::{check_secret, is_membership_key};
-use minfs_proto::raft::RecordToken;
-use minfs_state::domain::access::{indexes, people};
+use minfs_state::domain::access::{indexes, people, sign_outs};
 use minfs_state::domain::command::{Refusal, UpkeepOp, UserChange, UserOp};
-use minfs_state::domain::state::Right;
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::encoding::user_op_from_proto;
 use minfs_state::storage::tables::StateView;
 
-use super::memberships;
+use super::delete_person;
 use crate::gateway::access::guard::owner_of;
 use crate::gateway::backend::Backend;
 use crate::gateway::call::Call;
@@ -41,44 +40,10 @@ pub(super) async fn change_user(
         refuse_for_person(backend, call, &op.user).await?;
     }
     if op.change == UserChange::Delete && op.user.contains('.') {
-        record_former_person(backend, call, op.user.clone()).await?;
+        return delete_person::delete(backend, call, op, request.typed_name).await;
     }
     backend.propose(call, op).await?;
-    Ok(ChangeUserResponse {})
-}
-
-/// Records the person `name` if only release 0.6.0 has seen her, so that she can be deleted like anybody else.
-async fn record_former_person(backend: &Backend, call: &Call, name: String) -> Result<(), Failure> {
-    let Some(secrets) = backend.settings.security.secrets.clone() else {
-        return Ok(());
-    };
-    backend.neighbours.raft_node.await_read(call).await?;
-    let reader = call.reader(&backend.clock);
-    let find = move |view: &StateView<'_>| {
-        let is_known = view.user(&name)?.is_some() || !people::named(view, &name)?.is_empty();
-        if is_known
-            || reader
-                .look(view)?
-                .access
-                .check_path(Right::Administer, "/")
-                .is_err()
-        {
-            return Ok(None);
-        }
-        memberships::find_unrecorded(view, &secrets, &name)
-    };
-    if let Some(token) = backend.scanner.scan(call, find).await? {
-        let record = UpkeepOp::RecordToken(Box::new(RecordToken {
-            token: Some(token),
-            ..RecordToken::default()
-        }));
-        backend
-            .neighbours
-            .raft_node
-            .propose(&Call::within(call.deadline), record)
-            .await?;
-    }
-    Ok(())
+    Ok(ChangeUserResponse::default())
 }
 
 /// Fails if `name` is a person of single sign-on, for whom a grant would have no effect.
@@ -141,4 +106,31 @@ pub(super) async fn get_key(
             .note(&user, &key, backend.clock.unix_ms());
     }
     Ok(GetKeyResponse { user, secret })
+}
+
+/// Ends a session of the console, or says whether it has ended.
+pub(super) async fn sign_out(
+    backend: &Backend,
+    call: &Call,
+    request: SignOutRequest,
+) -> Result<SignOutResponse, Failure> {
+    let session = request.session.unwrap_or_default();
+    if !request.only_asks {
+        let is_id =
+            (1..=64).contains(&session.id.len()) && session.id.bytes().all(|it| it.is_ascii_graphic());
+        if !is_id {
+            return Err(
+                Refusal::invalid_argument("the id of a session has 1 to 64 printable characters").into(),
+            );
+        }
+        backend.propose(call, UpkeepOp::SignOut(session.clone())).await?;
+    }
+    backend.neighbours.raft_node.await_confirmed(call, true).await?;
+    let read = |view: &StateView<'_>| {
+        Ok(SignOutResponse {
+            has_ended: sign_outs::has_ended(view, &session, backend.clock.unix_ms())?,
+            epoch: view.counters()?.epoch_from,
+        })
+    };
+    Ok(backend.scanner.state.read(read)?)
 }

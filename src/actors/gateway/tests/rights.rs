@@ -241,7 +241,10 @@ impl Secured {
                     user,
                     change: Some(Change::Grant(grant)),
                 });
-                ask!(admin.change_user(ChangeUserRequest { change }))
+                ask!(admin.change_user(ChangeUserRequest {
+                    change,
+                    ..Default::default()
+                }))
             }
             Rpc::ListUsers => ask!(admin.list_users(ListUsersRequest {})),
             Rpc::AddKey => ask!(admin.add_key(AddKeyRequest {
@@ -264,6 +267,7 @@ impl Secured {
                 )
             }
             Rpc::SignIn => ask!(admin.sign_in(minfs_proto::admin::SignInRequest::default())),
+            Rpc::SignOut => ask!(admin.sign_out(minfs_proto::admin::SignOutRequest::default())),
             Rpc::FollowState => ask!(admin.follow_state(minfs_proto::admin::FollowStateRequest {
                 since_hash: vec![0; 16],
                 ..Default::default()

@@ -17,10 +17,11 @@ use minfs_client::proto::admin::{self, Entrance, Grant, NewUser, User};
 use minfs_client::proto::limits::is_membership_key;
 use minfs_client::proto::path::CleanPath;
 use minfs_client::proto::transport::address::HostPort;
-use minfs_client::{Client, NewKey, Token, TokenLimit, grants, invitation};
+use minfs_client::{Client, Error, NewKey, Token, TokenLimit, grants, invitation};
 use minfs_daemon::settings::addresses::{META_SERVER, parse_servers};
 use serde_json::json;
 
+use super::user_rights::{Show, explain_missing};
 use crate::shared::arguments::options::duration;
 use crate::shared::endpoint::Endpoint;
 use crate::shared::failure::{Exit, Failure, local_failure};
@@ -34,7 +35,7 @@ pub(crate) enum UserCommand {
     /// To connect, the user needs a key, a token, or a certificate that is issued for the same name (see
     /// `minfs security issue`).
     Add {
-        /// The numeric user id that owns the files which this user creates [default: the next free id]
+        /// The numeric user id that owns the files which this user creates [default: a number that no user has had]
         #[arg(long)]
         uid: Option<u32>,
         /// The user's numeric group ids, separated by commas. New files of the user belong to the first group
@@ -46,9 +47,9 @@ pub(crate) enum UserCommand {
     /// Delete a user, with its rights, keys and tokens
     ///
     /// For a person of single sign-on, this also ends what she does as a shared user. No token that her provider has
-    /// issued up to now admits her again.
+    /// issued up to now admits her again, even if she has never signed in.
     Delete {
-        /// The user's name
+        /// The user's name. For a person, also a former name, or PROVIDER.SUBJECT with her id at the provider
         name: String,
     },
     /// Give a user a right to a path and everything below it
@@ -109,11 +110,7 @@ pub(crate) enum UserCommand {
         /// The user's name
         name: String,
     },
-    /// Show what a user or a person of single sign-on may do now, and which grant or rule gives each right
-    Show {
-        /// The name of the user or the person
-        name: String,
-    },
+    Show(Show),
     /// Show the keys of a user, each with its label and its last use
     Keys {
         /// The user's name
@@ -220,13 +217,35 @@ pub(crate) enum Right {
 
 /// Runs a subcommand of `minfs user`.
 pub(crate) async fn run(client: &Client, out: &mut Output, command: UserCommand) -> Result<Exit, Failure> {
+    let holder = match &command {
+        UserCommand::Keys { name }
+        | UserCommand::Key { name, .. }
+        | UserCommand::Label { name, .. }
+        | UserCommand::Token { name, .. }
+        | UserCommand::Invite { name, .. } => Some(stored_name(name.clone())),
+        UserCommand::Add { .. }
+        | UserCommand::Delete { .. }
+        | UserCommand::Grant { .. }
+        | UserCommand::Revoke { .. }
+        | UserCommand::Show(_)
+        | UserCommand::List => None,
+    };
+    match (dispatch(client, out, command).await, holder) {
+        (Err(Failure::Client(Error::NotFound(why))), Some(name)) => {
+            Err(Error::NotFound(explain_missing(client, &name).await.unwrap_or(why)).into())
+        }
+        (outcome, _) => outcome,
+    }
+}
+
+async fn dispatch(client: &Client, out: &mut Output, command: UserCommand) -> Result<Exit, Failure> {
     let (name, change) = match command {
         UserCommand::Keys { name } => return keys(client, out, &stored_name(name)).await,
         UserCommand::Label { name, id, label } => {
             let id = stored_id(id);
             (name, Change::LabelKey(admin::KeyLabel { id, label }))
         }
-        UserCommand::Show { name } => return super::user_rights::show(client, out, &stored_name(name)).await,
+        UserCommand::Show(show) => return show.run(client, out).await,
         UserCommand::List => return list(client, out).await,
         UserCommand::Invite {
             to,
@@ -255,7 +274,7 @@ pub(crate) async fn run(client: &Client, out: &mut Output, command: UserCommand)
             ..
         } => (name, Change::DeleteKey(stored_id(id))),
         UserCommand::Add { uid, groups, name } => (name, Change::Add(NewUser { uid, groups })),
-        UserCommand::Delete { name } => (name, Change::Delete(true)),
+        UserCommand::Delete { name } => return delete(client, out, name).await,
         UserCommand::Revoke { name, path } => (name, Change::Revoke(path)),
         UserCommand::Grant {
             name,
@@ -285,8 +304,23 @@ pub(crate) async fn run(client: &Client, out: &mut Output, command: UserCommand)
     Ok(Exit::Ok)
 }
 
+async fn delete(client: &Client, out: &mut Output, typed: String) -> Result<Exit, Failure> {
+    let name = stored_name(typed.clone());
+    let people = client.delete_user(&name, &typed).await?;
+    out.if_json(&json!({"user": name, "also_deleted": people.revoked, "not_deleted": people.spared}));
+    for other in people.revoked.iter().filter(|other| **other != name) {
+        out.note(format!("ended the access of {other}"));
+    }
+    for other in &people.spared {
+        out.remark(format!(
+            "{other} was called {name} earlier, and keeps her access. To end it: minfs user delete {other}"
+        ));
+    }
+    Ok(Exit::Ok)
+}
+
 /// Returns the name of the user for `name`, which may be a person's name as her provider spells it: `corp.Jörg`.
-fn stored_name(name: String) -> String {
+pub(super) fn stored_name(name: String) -> String {
     if name.contains('.') {
         minfs_sign_on::valid_user_name(&name)
     } else {
@@ -401,9 +435,8 @@ async fn list(client: &Client, out: &mut Output) -> Result<Exit, Failure> {
 
 async fn keys(client: &Client, out: &mut Output, name: &str) -> Result<Exit, Failure> {
     let found = client.user(name).await?;
-    let mut user = found.ok_or_else(|| {
-        minfs_client::Error::NotFound(format!("there is no user {name}, or you may not see it"))
-    })?;
+    let mut user =
+        found.ok_or_else(|| Error::NotFound(format!("there is no user {name}, or you may not see it")))?;
     user.keys.retain(|key| !is_membership_key(&key.id));
     if out.json() {
         out.document(&document(&user));

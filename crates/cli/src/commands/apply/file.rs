@@ -26,6 +26,8 @@ struct File {
     buckets: BTreeMap<String, Option<BucketEntry>>,
     #[serde(deserialize_with = "or_empty")]
     directories: BTreeMap<String, Option<DirectoryEntry>>,
+    #[serde(deserialize_with = "or_empty")]
+    deleted_keys: BTreeSet<String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -35,6 +37,7 @@ struct UserEntry {
     groups: Option<Vec<u32>>,
     #[serde(deserialize_with = "or_empty")]
     grants: Grants,
+    prune_grants: bool,
     backup: bool,
     #[serde(deserialize_with = "or_empty")]
     keys: BTreeMap<String, Option<KeyEntry>>,
@@ -78,6 +81,8 @@ pub(crate) struct Setup {
     pub(super) document: Document,
     pub(super) prune: bool,
     pub(super) users: Vec<User>,
+    /// The ids of the keys that no user may have.
+    pub(super) deleted_keys: BTreeSet<String>,
     /// The buckets and directories, sorted by path, so that a parent comes before its subdirectories.
     pub(super) directories: BTreeMap<String, Directory>,
 }
@@ -88,6 +93,8 @@ pub(super) struct User {
     pub(super) uid: Option<u32>,
     pub(super) groups: Option<Vec<u32>>,
     pub(super) grants: Grants,
+    /// Whether the user's other grants are revoked even without `--prune`.
+    pub(super) prunes_grants: bool,
     pub(super) may_back_up: bool,
     pub(super) s3_actions: BTreeMap<String, ActionList>,
     pub(super) keys: Vec<NewKey>,
@@ -157,6 +164,7 @@ impl Setup {
                 users,
                 buckets,
                 directories,
+                deleted_keys,
             },
             document,
         ) = yaml::read(path)?;
@@ -169,11 +177,20 @@ impl Setup {
             file: path.to_owned(),
             prune,
             users: Vec::new(),
+            deleted_keys,
             directories: BTreeMap::new(),
         };
         for (name, entry) in users {
-            let user = user(path, &name, entry.unwrap_or_default())
-                .map_err(|why| in_entry("user", "users", &name, why))?;
+            let entry = entry.unwrap_or_default();
+            if let Some(id) = entry.keys.keys().find(|id| setup.deleted_keys.contains(*id)) {
+                return Err(in_entry(
+                    "user",
+                    "users",
+                    &name,
+                    format!("its key {id} is in deleted_keys"),
+                ));
+            }
+            let user = user(path, &name, entry).map_err(|why| in_entry("user", "users", &name, why))?;
             setup.users.push(user);
         }
         // Create the users with explicit uids first. An automatic uid is higher than all existing ones, so it then
@@ -245,6 +262,7 @@ fn user(path: &Path, name: &str, entry: UserEntry) -> Result<User, String> {
         uid: entry.uid,
         groups: entry.groups,
         grants: entry.grants,
+        prunes_grants: entry.prune_grants,
         may_back_up: entry.backup,
         s3_actions: entry.s3_actions,
         keys: readable,

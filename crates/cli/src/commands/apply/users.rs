@@ -165,10 +165,36 @@ pub(super) async fn plan(
         }
         plan.steps.append(&mut own);
     }
+    delete_keys(setup, present, in_use, plan);
     let others = present.iter().filter(is_other);
     plan.steps
         .extend(others.map(|user| step(&user.name, Change::Delete(true), true)));
     Ok(())
+}
+
+/// Adds the steps for the file's `deleted_keys`, which need no `--prune`. `in_use` is the key that applies the file.
+fn delete_keys(setup: &Setup, present: &[User], in_use: Option<&str>, plan: &mut ApplyPlan) {
+    for user in present {
+        for key in user
+            .keys
+            .iter()
+            .filter(|key| setup.deleted_keys.contains(&key.id))
+        {
+            if in_use == Some(&key.id) {
+                let subject = format!("user {}", user.name);
+                let why = format!("the key {} applies this file, and cannot be deleted", key.id);
+                plan.refused
+                    .push((subject.clone(), setup.refusal(&subject, "deleted_keys", &why)));
+                continue;
+            }
+            let change = Change::DeleteKey(key.id.clone());
+            plan.steps.retain(|it| !matches!(&it.action, Action::User(name, planned) if *name == user.name && *planned == change));
+            plan.steps.push(ApplyStep {
+                prunes: false,
+                ..step(&user.name, change, true)
+            });
+        }
+    }
 }
 
 /// Checks whether the servers can store the secrets of access keys. The inner error explains why they cannot.
@@ -235,7 +261,10 @@ async fn of_user(
             });
         }
     }
-    steps.extend(wanted.grants.revokes(user).map(|change| step(name, change, true)));
+    steps.extend(wanted.grants.revokes(user).map(|change| ApplyStep {
+        prunes: !wanted.prunes_grants,
+        ..step(name, change, true)
+    }));
     steps.extend(of_backup(wanted, user, is_protected(client, name)));
     let named = wanted
         .keys
@@ -292,7 +321,10 @@ fn of_backup(wanted: &file::User, user: &User, is_protected: bool) -> Vec<ApplyS
     let loses_root = has_root && wanted_root.is_none() && !is_protected;
     let mut steps = Vec::new();
     if wanted.may_back_up && (!user.may_back_up || loses_root) {
-        steps.push(step(&wanted.name, Change::GrantBackup(true), user.may_back_up));
+        steps.push(ApplyStep {
+            prunes: user.may_back_up && !wanted.prunes_grants,
+            ..step(&wanted.name, Change::GrantBackup(true), user.may_back_up)
+        });
     }
     if !wanted.may_back_up && user.may_back_up && !loses_root && !is_protected {
         steps.push(step(&wanted.name, Change::Revoke("/".to_owned()), true));

@@ -49,7 +49,6 @@ pub(super) struct UsersFile<'a> {
     copy: PathBuf,
     secrets: Vec<(PathBuf, &'a str)>,
     notes: Vec<String>,
-    outdated: Vec<(String, String)>,
     count: usize,
 }
 
@@ -67,7 +66,6 @@ impl<'a> UsersFile<'a> {
             secrets: Vec::new(),
             copy: path.with_file_name(format!("{directory}/as-written.yaml")),
             notes: Vec::new(),
-            outdated: Vec::new(),
             count: users.len(),
         };
         let mut taken = BTreeSet::from_iter(present.iter().map(|user| user.name.clone()));
@@ -76,7 +74,7 @@ impl<'a> UsersFile<'a> {
         for user in users {
             let id = &user.keys[0].id;
             // Choose a new name if another user has this one. Otherwise the imported key would get that user's rights.
-            let holder = present.iter().find(|it| it.keys.iter().any(|key| key.id == *id));
+            let holder = holder_of(id, users, present);
             let name = holder.map_or_else(|| new_name(id, &mut taken), |holder| holder.name.clone());
             if name != *id {
                 file.notes.push(format!(
@@ -84,7 +82,7 @@ impl<'a> UsersFile<'a> {
                 ));
             }
             // A JSON string is valid YAML, whatever it contains.
-            file.text += &format!("  {}:\n    grants:\n", json!(name));
+            file.text += &format!("  {}:\n    prune_grants: true\n    grants:\n", json!(name));
             for (below, right) in &user.grants {
                 let path = path_below(root, below);
                 file.text += &format!("      {}: {}\n", json!(path), word(*right));
@@ -142,34 +140,36 @@ impl<'a> UsersFile<'a> {
         file
     }
 
-    /// Finds the keys and the grants that an earlier file has created, and that MinIO has taken away since.
+    /// Finds the keys and the grants that an earlier file has created, and that MinIO has taken away since. The new file
+    /// removes them.
     fn find_outdated(&mut self, directory: &str, users: &[User], present: &[admin::User], root: &str) {
-        for admin::User {
-            name, keys, grants, ..
-        } in present
-        {
-            for id in keys.iter().map(|key| &key.id) {
-                let mut report = |why| self.outdated.push((format!("user {name}"), why));
-                let Some(user) = users
-                    .iter()
-                    .find(|user| user.keys.iter().any(|key| key.id == *id))
-                else {
-                    if self.path.with_file_name(secret_file(directory, id)).exists() {
-                        report(format!(
-                            "the key {id} has ended at MinIO, but works at MinFS: delete it with `minfs user`"
-                        ));
-                    }
-                    continue;
-                };
-                for grant in grants
-                    .iter()
-                    .filter(|it| user.grants.keys().all(|below| path_below(root, below) != it.path))
-                {
-                    report(format!(
-                        "MinIO does not give its grant at {}: see `minfs user revoke`",
-                        grant.path
+        let mut ended = Vec::new();
+        for holder in present {
+            let name = &holder.name;
+            for id in holder.keys.iter().map(|key| &key.id) {
+                let is_imported = |user: &User| user.keys.iter().any(|key| key.id == *id);
+                let was_imported = self.path.with_file_name(secret_file(directory, id)).exists();
+                if was_imported && !users.iter().any(is_imported) {
+                    self.notes.push(format!(
+                        "the users file deletes the key {id} of {name}, because it has ended at MinIO"
                     ));
+                    ended.push(id);
                 }
+            }
+        }
+        if !ended.is_empty() {
+            self.text += &format!("deleted_keys: {}\n", json!(ended));
+        }
+        for user in users {
+            let Some(holder) = holder_of(&user.keys[0].id, users, present) else {
+                continue;
+            };
+            let is_given = |path: &str| user.grants.keys().any(|below| path_below(root, below) == path);
+            for grant in holder.grants.iter().filter(|grant| !is_given(&grant.path)) {
+                self.notes.push(format!(
+                    "the users file revokes the grant of {} at {}, because MinIO does not give it",
+                    holder.name, grant.path
+                ));
             }
         }
     }
@@ -177,16 +177,6 @@ impl<'a> UsersFile<'a> {
     pub(super) fn write(self, options: Options, tally: &Tally) -> Result<(), Failure> {
         let shown = self.path.display();
         self.notes.into_iter().for_each(|note| tally.note(note));
-        let advice = if self.outdated.is_empty() {
-            format!("create them with `minfs apply {shown}`")
-        } else {
-            format!(
-                "`minfs apply --prune {shown}` creates them, and removes all other users, keys and grants"
-            )
-        };
-        self.outdated
-            .into_iter()
-            .for_each(|(what, why)| tally.fail(what, why));
         // Each run saves a copy of the users file. If the file differs from that copy, somebody has edited it.
         if !options.overwrite && fs::read(self.path).is_ok_and(|old| fs::read(&self.copy).ok() != Some(old)) {
             tally.fail(
@@ -211,9 +201,26 @@ impl<'a> UsersFile<'a> {
             });
             written.map_err(|error| local_failure(&path, error))?;
         }
-        tally.note(format!("wrote {users} to {shown}: {advice}"));
+        tally.note(format!(
+            "wrote {users} to {shown}: create them with `minfs apply {shown}`"
+        ));
         Ok(())
     }
+}
+
+/// Returns the user that an earlier import has created for the key `id`.
+///
+/// A service account shares the user of its parent until it gets a policy of its own. Then it needs a user of its own,
+/// and `minfs apply` refuses the file until `--prune` moves the key.
+fn holder_of<'p>(id: &str, users: &[User], present: &'p [admin::User]) -> Option<&'p admin::User> {
+    let holder = present.iter().find(|it| it.keys.iter().any(|key| key.id == id))?;
+    let mut held = holder.keys.iter().map(|key| &key.id);
+    let oldest = held.find(|held| users.iter().any(|user| user.keys[0].id == **held));
+    let owner = users
+        .iter()
+        .map(|user| &user.keys[0].id)
+        .find(|own| **own == holder.name && holder.keys.iter().any(|key| key.id == **own));
+    (owner.or(oldest)? == id).then_some(holder)
 }
 
 fn secret_file(directory: &str, key: &str) -> String {

@@ -10,6 +10,7 @@ use chrono::{DateTime, Local, SecondsFormat};
 use clap::{ArgAction, Args};
 use minfs_client::proto::v1::Special;
 use minfs_client::{Kind, Node, Quota};
+use minfs_daemon::observability::escape;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -146,7 +147,7 @@ impl Output {
     /// Prints a JSON document on one line.
     pub(crate) fn document(&mut self, document: &impl Serialize) {
         self.write(|sink| {
-            serde_json::to_writer(&mut *sink, document)?;
+            escape::write_json(&mut *sink, document)?;
             writeln!(sink)
         });
     }
@@ -292,20 +293,9 @@ pub(crate) fn time(unix_ms: i64) -> String {
     }
 }
 
-/// A name or path for the terminal: control characters are escaped. (JSON output does not need this.)
+/// A name or path for the terminal: control characters are escaped. JSON output has its own escapes.
 pub(crate) fn printable(name: &str) -> String {
-    if !name.contains(char::is_control) {
-        return name.to_string();
-    }
-    name.chars()
-        .flat_map(|c| {
-            if c.is_control() {
-                c.escape_default().collect()
-            } else {
-                vec![c]
-            }
-        })
-        .collect()
+    escape::printable(name).into_owned()
 }
 
 /// The path of `name` in `directory`.

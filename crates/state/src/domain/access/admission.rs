@@ -11,8 +11,9 @@ use minfs_proto::raft::{LostValue, NewestClaims, PersonRecord, SignInRecord};
 use minfs_proto::sign_on::{AHEAD, USERINFO, person_of};
 
 use super::indexes::users_in;
-use super::people::counts;
+use super::people::{counts, named};
 use crate::domain::command::Refusal;
+use crate::domain::formats::WITH_FORMER_NAMES;
 use crate::domain::state::Index;
 use crate::domain::tables::ReadTables;
 
@@ -54,6 +55,7 @@ pub fn person_after<T: ReadTables>(
         None => first_record(tables, token)?,
     };
     person.issuer.clone_from(&token.issuer);
+    person.is_unseen = false;
     if person.revoked > now + AHEAD {
         // The leader's clock was ahead at the revocation.
         person.revoked = now;
@@ -98,12 +100,25 @@ fn is_own(token: &VerifiedToken, groups: &[u32]) -> bool {
     person_of(groups).is_some_and(|id| token.identities.contains(&id))
 }
 
-/// Makes the record of a person from what an earlier release has left under any of her identities.
+/// Returns when the token's name was last deleted while the cluster knew nobody by that name.
+fn deletion_of_name<T: ReadTables>(tables: &T, token: &VerifiedToken) -> Result<Option<u64>, T::Error> {
+    if tables.counters()?.format < WITH_FORMER_NAMES {
+        return Ok(None);
+    }
+    let unseen = named(tables, &token.name)?.into_iter().filter(|it| it.is_unseen);
+    Ok(unseen.map(|it| it.revoked).max())
+}
+
+/// Makes the record of a person from what a deletion or an earlier release has left under her name or her identities.
 fn first_record<T: ReadTables>(tables: &T, token: &VerifiedToken) -> Result<PersonRecord, T::Error> {
     let mut person = PersonRecord {
         id: token.person().to_owned(),
         ..PersonRecord::default()
     };
+    if let Some(revoked) = deletion_of_name(tables, token)? {
+        person.revoked = revoked;
+        person.revocations = 1;
+    }
     for id in &token.identities {
         if let Some(revoked) = tables.person(id)? {
             person.revoked = revoked.revoked;
@@ -218,12 +233,17 @@ pub(super) fn check<T: ReadTables>(
     now: u64,
 ) -> Result<Result<(), Refusal>, T::Error> {
     let name = &sign_in.user;
-    let is_known_newer = token.is_fresh || (person.revoked + 1..=now + AHEAD).contains(&token.issued);
+    let is_after = |revoked: u64| token.is_fresh || (revoked + 1..=now + AHEAD).contains(&token.issued);
+    // A deletion in the future comes from a wrong clock, and must not block its name until then.
+    let of_name = deletion_of_name(tables, token)?.filter(|revoked| *revoked <= now + AHEAD);
+    let is_outdated = sign_in.revocations != person.revocations
+        || person.revocations > 0 && !is_after(person.revoked)
+        || of_name.is_some_and(|revoked| !is_after(revoked));
     let is_hers = |groups: &[u32]| {
         is_own(token, groups) || person.has_user && person.name == *name && person_of(groups).is_some()
     };
     let why = match tables.user(name)? {
-        _ if sign_in.revocations != person.revocations || person.revocations > 0 && !is_known_newer => {
+        _ if is_outdated => {
             "an administrator has deleted this person, and the token is not from a later time (iat): get a new one".to_owned()
         }
         None if sign_in.is_shared => format!("the user {name} of the matching rule does not exist"),

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use minfs_proto::sign_on::person_of;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::domain::formats::WITH_USER_INDEXES;
+use crate::domain::formats::{WITH_RETIRED_UIDS, WITH_USER_INDEXES};
 use crate::domain::state::{Index, Right, User};
 use crate::domain::tables::{ReadTables, Tables};
 
@@ -57,6 +57,11 @@ pub(super) fn replace_user<T: Tables>(
 ) -> Result<(), T::Error> {
     if tables.counters()?.format >= WITH_USER_INDEXES {
         update(tables, name, old, new)?;
+    }
+    if let (Some(deleted), None) = (old, new)
+        && tables.counters()?.format >= WITH_RETIRED_UIDS
+    {
+        tables.set_indexed(Index::RetiredUid, &uid_key(deleted.uid), Some(name))?;
     }
     match new {
         Some(user) => tables.put_user(user),
@@ -150,11 +155,28 @@ pub fn holder_of<T: ReadTables>(tables: &T, id: &str) -> Result<Option<User>, T:
         .min_by_key(since))
 }
 
-/// Returns the uid for a new user.
+/// Returns the uid for a new user. Files keep the uid of a deleted user, so it is not given out again.
 pub(super) fn next_uid<T: ReadTables>(tables: &T) -> Result<u32, T::Error> {
     const FIRST: u32 = 1000;
+    /// `nobody`, who owns what anonymous requests create, and the invalid uids of 16 and 32 bits.
+    const RESERVED: [u32; 3] = [65_534, 65_535, u32::MAX];
+    let after = |uid: u32| uid.saturating_add(1).max(FIRST);
     let highest = users_in(tables, Index::Uid, "", 1)?.pop();
-    Ok(highest.map_or(FIRST, |user| user.uid.saturating_add(1).max(FIRST)))
+    let mut uid = highest.map_or(FIRST, |user| after(user.uid));
+    if tables.counters()?.format < WITH_RETIRED_UIDS {
+        return Ok(uid);
+    }
+    if let Some((key, _)) = tables.indexed(Index::RetiredUid, "", 1)?.pop()
+        && let Ok(inverted) = u32::from_str_radix(key.trim_end_matches('/'), 16)
+    {
+        uid = uid.max(after(!inverted));
+    }
+    let is_in = |index, uid| tables.indexed(index, &uid_key(uid), 1).map(|it| !it.is_empty());
+    // Somebody may have chosen the highest uid. Then the search goes on at the lowest.
+    while RESERVED.contains(&uid) || is_in(Index::Uid, uid)? || is_in(Index::RetiredUid, uid)? {
+        uid = uid.wrapping_add(1).max(FIRST);
+    }
+    Ok(uid)
 }
 
 /// Returns a user with this uid.

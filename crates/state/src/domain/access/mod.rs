@@ -7,10 +7,14 @@
 //! - [`people`]: computes what the rules of single sign-on give to a person.
 //! - [`admission`]: decides whether a token may begin a sign-in.
 //! - [`sign_ins`]: the commands that record rules, tokens and revocations.
+//! - [`revocation`]: revokes a person by a former name, by her subject, or before her first sign-in.
+//! - [`sign_outs`]: the sessions of the console that have ended early.
 
 pub mod admission;
 pub mod indexes;
 pub mod people;
+pub mod revocation;
 pub mod rights;
 pub mod sign_ins;
+pub mod sign_outs;
 pub mod users;

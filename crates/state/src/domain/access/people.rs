@@ -10,10 +10,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use minfs_proto::admin::{self, Claims, SignOnProvider, SignOnRule, SignOnRules};
+use minfs_proto::limits::is_membership_key;
 use minfs_proto::raft::{PersonRecord, SignInRecord};
 use minfs_proto::sign_on::{USERINFO, person_of};
 
-use crate::domain::formats::WITH_SIGN_ON;
+use super::sign_ins::seconds;
+use crate::domain::formats::{WITH_FORMER_NAMES, WITH_SIGN_ON};
 use crate::domain::state::{Index, Right, RuleSet, User};
 use crate::domain::tables::ReadTables;
 
@@ -59,6 +61,21 @@ impl Standing {
     /// Whether no rule counts.
     pub fn has_ended(&self) -> bool {
         self.positions.is_empty()
+    }
+
+    /// Returns whether the provider sets `keys_last`, and the person of `user` has not signed in for that long.
+    pub(super) fn has_lapsed(&self, user: &User, now_ms: i64) -> bool {
+        let lifetime = self.provider().map_or(0, |provider| provider.keys_last_s);
+        let signed_in = match self.person.signed_in {
+            // Release 0.6.0 renewed her membership when she signed in. Under 0.5.0, she signed in to create a key.
+            0 => {
+                let keys = user.keys.iter();
+                let newest = keys.map(|key| (is_membership_key(&key.id), key.since_ms)).max();
+                newest.map_or(0, |(_, since_ms)| seconds(since_ms))
+            }
+            recorded => recorded,
+        };
+        lifetime > 0 && seconds(now_ms) > signed_in.saturating_add(lifetime)
     }
 
     /// Returns the grants that one of [`Self::rules`] gives.
@@ -153,7 +170,16 @@ fn is_excluded(person: &PersonRecord, rule: &SignOnRule, source: &str) -> bool {
 /// # Errors
 /// Fails if the tables cannot be read.
 pub fn named<T: ReadTables>(tables: &T, name: &str) -> Result<Vec<PersonRecord>, T::Error> {
-    let entries = tables.indexed(Index::PersonName, &format!("{name}/"), NAMESAKES)?;
+    of_index(tables, Index::PersonName, name)
+}
+
+/// Returns the people whom `index` lists under `name`.
+pub(super) fn of_index<T: ReadTables>(
+    tables: &T,
+    index: Index,
+    name: &str,
+) -> Result<Vec<PersonRecord>, T::Error> {
+    let entries = tables.indexed(index, &format!("{name}/"), NAMESAKES)?;
     entries
         .iter()
         .filter_map(|(_, id)| tables.person(id).transpose())
@@ -320,6 +346,16 @@ fn of_former_session<T: ReadTables>(
         issuer: issuer.to_owned(),
         ..stored.unwrap_or_default()
     };
+    // Release 0.6.0 stored no name for the people of a shared user, so nobody could list or delete them.
+    if is_shared
+        && tables.counters()?.format >= WITH_FORMER_NAMES
+        && (person.id.is_empty()
+            || tables
+                .indexed(Index::ActsAs, &format!("{}/{}", user.name, person.id), 1)?
+                .is_empty())
+    {
+        return Ok(Standing::default());
+    }
     let is_renamed = !is_shared && !person.id.is_empty() && person.name != user.name;
     let role = if is_shared { &user.name } else { "" };
     let tags = BTreeSet::from_iter(tags.split(','));

@@ -22,7 +22,7 @@ use minfs_proto::transport::metadata::ANONYMOUS;
 
 use super::people;
 use crate::domain::command::{Credential, Limit, Refusal, Subject, Target};
-use crate::domain::formats::{WITH_FOLLOWERS, WITH_LIMITED_ACTIONS, WITH_USERS};
+use crate::domain::formats::{WITH_FOLLOWERS, WITH_LAPSING_TOKENS, WITH_LIMITED_ACTIONS, WITH_USERS};
 use crate::domain::state::{Entry, HIDDEN, Index, Right, User};
 use crate::domain::tables::ReadTables;
 
@@ -144,6 +144,14 @@ impl Access {
             if standing.has_ended() {
                 return refused(format!(
                     "no rule of single sign-on admits this person as {name} any more"
+                ));
+            }
+            if session.is_none()
+                && standing.has_lapsed(&user, now_ms)
+                && tables.counters()?.format >= WITH_LAPSING_TOKENS
+            {
+                return refused(format!(
+                    "{name} has not signed in for longer than keys_last: sign in to the console"
                 ));
             }
             user.grants = standing.grants(&user);

@@ -13,6 +13,7 @@ use super::admission::{check, person_after};
 use super::indexes::{next_uid, replace_user, users_in};
 use super::people::{named, owner_of};
 use crate::domain::command::{Applied, Outcome, Refusal};
+use crate::domain::formats::WITH_FORMER_NAMES;
 use crate::domain::state::{Index, Key, RuleSet, User};
 use crate::domain::tables::{ReadTables, Tables};
 
@@ -153,7 +154,13 @@ fn store_person<T: Tables>(tables: &mut T, person: &PersonRecord) -> Result<(), 
     let PersonRecord { id, name, .. } = person;
     match tables.person(id)? {
         Some(old) if old.name == *name => return tables.put_person(person),
-        Some(old) => tables.set_indexed(Index::PersonName, &format!("{}/{id}", old.name), None)?,
+        Some(old) => {
+            let key = format!("{}/{id}", old.name);
+            tables.set_indexed(Index::PersonName, &key, None)?;
+            if tables.counters()?.format >= WITH_FORMER_NAMES {
+                tables.set_indexed(Index::FormerName, &key, Some(id))?;
+            }
+        }
         None => tables.set_indexed(Index::PersonTag, &format!("{}/{id}", tag_of_person(id)), Some(id))?,
     }
     tables.set_indexed(Index::PersonName, &format!("{name}/{id}"), Some(id))?;
@@ -241,16 +248,26 @@ pub(super) fn revoke<T: Tables>(
         }
     };
     for person in &mut people {
-        delete_keys(tables, person, name)?;
-        // The provider's clock may be ahead of the leader's.
-        person.revoked = (seconds(now_ms) + person.clock_ahead).max(person.last_issued);
-        person.revocations += 1;
-        person.has_user &= person.name != name;
-        person.recent.clear();
-        person.newest.clear();
-        store_person(tables, person)?;
+        revoke_person(tables, now_ms, person, name)?;
     }
     Ok(!people.is_empty())
+}
+
+/// Ends all sign-ins, keys and tokens of `person`. `deleted_user` is the user that the same command deletes, or empty.
+pub(super) fn revoke_person<T: Tables>(
+    tables: &mut T,
+    now_ms: i64,
+    person: &mut PersonRecord,
+    deleted_user: &str,
+) -> Result<(), T::Error> {
+    delete_keys(tables, person, deleted_user)?;
+    // The provider's clock may be ahead of the leader's.
+    person.revoked = (seconds(now_ms) + person.clock_ahead).max(person.last_issued);
+    person.revocations += 1;
+    person.has_user &= person.name != deleted_user;
+    person.recent.clear();
+    person.newest.clear();
+    store_person(tables, person)
 }
 
 /// Deletes the keys that `person` has under her other names, and those that she has recently made as a shared user.

@@ -5,7 +5,7 @@ use minfs_leases::table::By;
 
 use super::lease_guard::among_mounts_of_people;
 use super::{format, replaces_parts};
-use crate::domain::access::{sign_ins, users};
+use crate::domain::access::{revocation, sign_ins, sign_outs, users};
 use crate::domain::blocks::{checksums, coding, data_servers, epoch, replicas, replication};
 use crate::domain::command::{Applied, ClientOp, Command, MountOp, Outcome, UpkeepOp};
 use crate::domain::content::{align, allocations, compose, finalize, inline, write_at};
@@ -271,6 +271,10 @@ pub(super) fn perform_upkeep_op<T: Tables>(
         UpkeepOp::RecordToken(token) => among_mounts_of_people(tables, now, token.token.as_ref(), |tables| {
             sign_ins::record(tables, now, token)
         }),
+        UpkeepOp::RevokePeople(people) => among_mounts_of_people(tables, now, None, |tables| {
+            revocation::revoke(tables, now, people)
+        }),
+        UpkeepOp::SignOut(session) => sign_outs::add(tables, now, session),
         UpkeepOp::AskMountsToFlush => leases::ask_to_flush(tables, now),
         UpkeepOp::NoteKeyUses { keys } => users::note_uses(tables, now, keys),
         UpkeepOp::ResealKey { user, id, sealed } => users::reseal(tables, user, id, sealed),

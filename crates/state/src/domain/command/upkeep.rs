@@ -2,9 +2,10 @@
 
 use minfs_leases::Need;
 use minfs_leases::table::Revocation;
+use minfs_proto::admin::ConsoleSession;
 use minfs_proto::admin::SignOnRules;
 use minfs_proto::ids::{BlockId, ServerId};
-use minfs_proto::raft::RecordToken;
+use minfs_proto::raft::{RecordToken, RevokePeople};
 use minfs_proto::v1::BlockChecksums;
 use prost::Message;
 
@@ -81,6 +82,10 @@ pub enum UpkeepOp {
     SetSignOnRules(SignOnRules),
     /// Records what a token says about its person and, if it was admitted, the sign-in.
     RecordToken(Box<RecordToken>),
+    /// Revokes the people whom a deleted name means, although they have no user of that name.
+    RevokePeople(RevokePeople),
+    /// Ends a session of the console.
+    SignOut(ConsoleSession),
     /// Records that access keys have just been used.
     NoteKeyUses {
         /// The user and the id of each key.
@@ -252,6 +257,8 @@ impl UpkeepOp {
             UpkeepOp::AskMountsToFlush => 1,
             UpkeepOp::SetSignOnRules(rules) => rules.encoded_len(),
             UpkeepOp::RecordToken(token) => token.encoded_len(),
+            UpkeepOp::RevokePeople(people) => people.encoded_len(),
+            UpkeepOp::SignOut(session) => session.encoded_len(),
             UpkeepOp::NoteKeyUses { keys } => keys.iter().map(|(user, id)| user.len() + id.len()).sum(),
             UpkeepOp::ResealKey { user, id, sealed } => user.len() + id.len() + sealed.len(),
             UpkeepOp::DiscardOrphans { orphans } => {

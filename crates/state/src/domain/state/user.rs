@@ -87,6 +87,12 @@ pub enum Index {
     Follower = 10,
     /// From `USER/` to the only record of that user's `s3_actions`, with a line `BUCKET ACTIONS` for each bucket.
     S3Actions = 11,
+    /// From `NAME/PERSON` to a person who had that name before her present one.
+    FormerName = 20,
+    /// From `UID/` to the last deleted user who had that uid. The highest uid comes first.
+    RetiredUid = 21,
+    /// From the hash of a user's name to the only record of that user's sign-outs from the console.
+    SignOuts = 22,
 }
 
 /// A stored set of rules of single sign-on.

@@ -22,7 +22,7 @@ use crate::storage::tests::*;
 /// A rule: its groups, whether it needs a second factor, and its folder. The folder `/team` stands for the user `team`.
 type Rule = (Vec<&'static str>, bool, &'static str);
 
-fn rules(all: &[Rule]) -> SignOnRules {
+pub(super) fn rules(all: &[Rule]) -> SignOnRules {
     let condition = |claim: &str, values: &[&str]| ClaimCondition {
         claim: claim.to_owned(),
         patterns: values.iter().map(ToString::to_string).collect(),
@@ -49,7 +49,7 @@ fn rules(all: &[Rule]) -> SignOnRules {
     }
 }
 
-fn token(person: u32, issued: u64, groups: &[&str], has_mfa: bool) -> VerifiedToken {
+pub(super) fn token(person: u32, issued: u64, groups: &[&str], has_mfa: bool) -> VerifiedToken {
     let claim = |values: &[&str]| Claim {
         texts: values.iter().map(ToString::to_string).collect(),
         ..Claim::default()
@@ -71,14 +71,14 @@ fn token(person: u32, issued: u64, groups: &[&str], has_mfa: bool) -> VerifiedTo
     }
 }
 
-struct Site {
-    storage: Storage,
+pub(super) struct Site {
+    pub(super) storage: Storage,
     dir: tempfile::TempDir,
-    now: u64,
+    pub(super) now: u64,
 }
 
 impl Site {
-    fn in_format(format: u32) -> Site {
+    pub(super) fn in_format(format: u32) -> Site {
         let dir = tempfile::tempdir().unwrap();
         let mut site = Site {
             storage: open(dir.path()),
@@ -89,7 +89,7 @@ impl Site {
         site
     }
 
-    fn new(all: &[Rule]) -> Site {
+    pub(super) fn new(all: &[Rule]) -> Site {
         let mut site = Site::in_format(16);
         site.add("team", Vec::new(), &["/team"]);
         site.run(UpkeepOp::RaiseFormat { format: FORMAT }).unwrap();
@@ -97,7 +97,7 @@ impl Site {
         site
     }
 
-    fn run(&mut self, op: impl Into<Op>) -> Applied {
+    pub(super) fn run(&mut self, op: impl Into<Op>) -> Applied {
         apply(&mut self.storage, &[at(self.now as i64 * 1000, op.into())]).remove(0)
     }
 
@@ -105,14 +105,14 @@ impl Site {
         self.run(UpkeepOp::SetSignOnRules(rules(all))).unwrap();
     }
 
-    fn change(&mut self, user: &str, change: UserChange) -> Applied {
+    pub(super) fn change(&mut self, user: &str, change: UserChange) -> Applied {
         self.run(UserOp {
             user: user.to_owned(),
             change,
         })
     }
 
-    fn add(&mut self, name: &str, groups: Vec<u32>, folders: &[&str]) {
+    pub(super) fn add(&mut self, name: &str, groups: Vec<u32>, folders: &[&str]) {
         self.change(name, UserChange::Add { uid: None, groups }).unwrap();
         for folder in folders {
             self.change(
@@ -158,7 +158,7 @@ impl Site {
         self.storage.read(judge)
     }
 
-    fn sign_in(&mut self, token: &VerifiedToken, role: &str) -> Option<Subject> {
+    pub(super) fn sign_in(&mut self, token: &VerifiedToken, role: &str) -> Option<Subject> {
         let command = self.judge(token, role)?;
         self.run(UpkeepOp::RecordToken(Box::new(command.clone())))
             .unwrap();
@@ -171,7 +171,7 @@ impl Site {
         })
     }
 
-    fn folders(&self, key: &Subject) -> Vec<String> {
+    pub(super) fn folders(&self, key: &Subject) -> Vec<String> {
         let access = self.storage.read(|view| Access::of(view, key, 0));
         access.map_or(Vec::new(), |access| {
             access.user().unwrap().grants.keys().cloned().collect()

@@ -163,6 +163,7 @@ fn a_person_does_not_change() {
         revocations: 7,
         last_issued: 8,
         clock_ahead: 3,
+        is_unseen: false,
         newest: [("a".into(), newest)].into(),
         recent: vec!["r".into()],
     };

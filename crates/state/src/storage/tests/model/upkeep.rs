@@ -57,6 +57,8 @@ impl Model {
             | UpkeepOp::AskMountsToFlush
             | UpkeepOp::SetSignOnRules(_)
             | UpkeepOp::RecordToken(_)
+            | UpkeepOp::RevokePeople(_)
+            | UpkeepOp::SignOut(_)
             | UpkeepOp::NoteKeyUses { .. }
             | UpkeepOp::SetReplication { .. }
             | UpkeepOp::SetErasure(_)
