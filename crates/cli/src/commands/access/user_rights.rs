@@ -10,7 +10,6 @@ use minfs_s3::is_bucket_name;
 use minfs_s3::rights::{BucketRights, S3Right};
 use serde_json::{Value, json};
 
-use super::users::stored_name;
 use crate::shared::arguments::paths::clean;
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::terminal::output::{Output, join, printable};
@@ -40,6 +39,15 @@ struct InS3 {
     rights: Vec<S3Right>,
     /// The buckets whose objects may have further ACLs.
     unsearched: BTreeSet<String>,
+}
+
+/// Returns the name of the user for `name`, which may be a person's name as her provider spells it: `corp.Jörg`.
+pub(super) fn stored_name(name: String) -> String {
+    if name.contains('.') {
+        minfs_sign_on::valid_user_name(&name)
+    } else {
+        name
+    }
 }
 
 async fn explained(client: &Client, name: &str) -> Result<FindUsersResponse, Error> {

@@ -21,7 +21,7 @@ use minfs_client::{Client, Error, NewKey, Token, TokenLimit, grants, invitation}
 use minfs_daemon::settings::addresses::{META_SERVER, parse_servers};
 use serde_json::json;
 
-use super::user_rights::{Show, explain_missing};
+use super::user_rights::{Show, explain_missing, stored_name};
 use crate::shared::arguments::options::duration;
 use crate::shared::endpoint::Endpoint;
 use crate::shared::failure::{Exit, Failure, local_failure};
@@ -317,15 +317,6 @@ async fn delete(client: &Client, out: &mut Output, typed: String) -> Result<Exit
         ));
     }
     Ok(Exit::Ok)
-}
-
-/// Returns the name of the user for `name`, which may be a person's name as her provider spells it: `corp.Jörg`.
-pub(super) fn stored_name(name: String) -> String {
-    if name.contains('.') {
-        minfs_sign_on::valid_user_name(&name)
-    } else {
-        name
-    }
 }
 
 /// Returns the id under which a key is stored. A person who makes a key in the console gets a longer id.
