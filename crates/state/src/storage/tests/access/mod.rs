@@ -1,5 +1,6 @@
 //! Users, their rights, and single sign-on.
 
 mod approved_acls;
+mod dismissals;
 pub(super) mod sign_on;
 pub(super) mod users;
