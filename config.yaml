@@ -164,6 +164,12 @@ security:
   # The directory with the files that `minfs security` creates for this MetaServer: ca.pem, node.pem, node.key and
   # secrets.key. The files may also be in <dir>/<id>, so that all MetaServers can use the same value.
   dir: "./security"
+  # The networks whose machines may read, change and delete everything without a certificate, for example
+  # ["10.1.0.0/16"]. All servers must be in them. Without TLS, a new MetaServer needs this setting unless its addresses
+  # are on loopback. Its own account and root are always admitted, and "127.0.0.0/8" admits the other accounts of its
+  # machine. The setting has no effect if tls is `required`. --trusted-networks overrides it. Give the DataServers the
+  # same networks with that option.
+  trusted_networks: []
   # The networks from which old clients without TLS, such as the Java SDK, may connect, for example ["10.1.0.0/16"].
   # These clients use a separate port: the client port plus 2,000. Give the DataServers the same networks with
   # --legacy-networks.

@@ -241,6 +241,8 @@ section! {
         tls: Mode = Mode::Off, tls_mode;
         /// `dir`: the directory with `ca.pem`, `node.pem` and `node.key`.
         dir: PathBuf = "./security".into(), path;
+        /// `trusted_networks`: the networks that have all rights without a certificate, unless TLS is required.
+        trusted_networks: Vec<IpNet> = vec![], read::list(read::network);
         /// `legacy_networks`: the networks from which old clients may connect without TLS, on the client port plus
         /// 2,000. If the list is empty, that port is not opened.
         legacy_networks: Vec<IpNet> = vec![], read::list(read::network);

@@ -16,6 +16,7 @@ use minfs_daemon::monitoring::{self, ListenError};
 use minfs_daemon::observability::logging::LoggingError;
 use minfs_daemon::observability::record::Recorder;
 use minfs_proto::raft::CheckCopyRequest;
+use minfs_security::callers::trusted::TrustError;
 use minfs_security::{SecretsError, TlsError};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
@@ -38,7 +39,7 @@ use crate::connections::{Grpc, Limited, Port, Routes};
 use crate::domain::state::ServerMode;
 use crate::domain::tables::ReadTables;
 use crate::raft::admission::{MAX_CONNECTIONS, PeerAdmission, connection_limits};
-use crate::raft::identity::Identity;
+use crate::raft::identity::{Identity, was_open};
 use crate::raft::server::{Raft, RaftServer};
 use crate::raft::snapshot_dir;
 use crate::space::{SpaceMonitor, mebibytes};
@@ -88,6 +89,9 @@ pub enum NodeError {
     /// The certificates cannot be used.
     #[error("{0} (security.dir)")]
     Tls(#[from] TlsError),
+    /// The node could not keep strangers out.
+    #[error("{0}")]
+    Trust(#[from] TrustError),
     /// The threads that serve connections cannot be started.
     #[error("cannot start server.grpc_threads: {0}")]
     Threads(io::Error),
@@ -155,9 +159,15 @@ impl Node {
     }
 
     async fn start_as(settings: NodeSettings, bootstrap: bool, standalone: bool) -> Result<Node, NodeError> {
+        // `minfs server` has its own check of accounts, which also admits the holders of tokens.
+        let trusted = if standalone {
+            None
+        } else {
+            settings.trusted(was_open(&settings.data_dir))?
+        };
         let identity = lock_data_dir(&settings).await?;
         let mut listeners = Listeners::bind(&settings).await?;
-        let (mut core, unverified) = Core::open(settings, identity).await?;
+        let (mut core, unverified) = Core::open(settings, identity, trusted).await?;
         core.is_standalone = standalone;
         let data = |error| core.data_error(error);
         let copy_check = copy_check(&core, standalone).await.map_err(data)?;
@@ -216,21 +226,7 @@ impl Node {
         let mut tasks = start_tasks(&core, &actors.raft_node, ports, bootstrap, failed.clone());
         tasks.extend(copy_check.map(|check| actix::spawn(stop_if_copy(check, told, failed))));
 
-        let settings = &core.settings;
-        log::info!(
-            "{} serves clients on {} and peers on {}, data in {}, incarnation {}",
-            settings.name,
-            settings.grpc_listen,
-            settings.raft_listen,
-            settings.data_dir.display(),
-            core.identity.incarnation()
-        );
-        if core.security.open {
-            log::warn!(
-                "{} is open: everybody who reaches it can read, change and delete all files. Set security.tls to required",
-                settings.grpc_listen
-            );
-        }
+        core.log_start();
         Ok(Node {
             raft: core.raft,
             raft_node: actors.raft_node,

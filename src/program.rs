@@ -21,6 +21,7 @@ use crate::node::recover::Remains;
 use crate::node::restore::{Restoration, RestoreOptions};
 use crate::node::{Node, NodeError};
 use crate::profile::NOT_OPTIMIZED;
+use crate::raft::identity::was_open;
 
 /// The exit code when the disk is full: `EX_TEMPFAIL` of sysexits.h. After a restart the server waits until there is
 /// space.
@@ -115,7 +116,10 @@ type Read = Result<(NodeSettings, Vec<String>), Box<dyn std::error::Error>>;
 fn settings(arguments: NodeArguments) -> Read {
     arguments.encryption.unlock_above(&arguments.config)?;
     let loaded = Config::load(&arguments.config)?;
-    let settings = loaded.config.for_node(arguments.overrides)?;
+    let mut settings = loaded.config.for_node(arguments.overrides)?;
+    if let Some(networks) = arguments.trusted.networks() {
+        settings.config.security.trusted_networks = networks;
+    }
     let warnings = loaded.warnings.into_iter().chain(settings.warnings()).collect();
     Ok((settings, warnings))
 }
@@ -143,7 +147,11 @@ fn settings_for(command: &str, read: Read) -> Option<NodeSettings> {
 /// Implements `--check-config`, without writing any file.
 fn print_settings(arguments: NodeArguments) -> ExitCode {
     let encryption = arguments.encryption.clone();
-    let read = settings(arguments).and_then(|read| Ok(encryption.unlock(&read.0.data_dir).map(|_| read)?));
+    let read = settings(arguments).and_then(|(settings, warnings)| {
+        let data_dir = encryption.unlock(&settings.data_dir)?;
+        settings.trusted(was_open(&data_dir))?;
+        Ok((settings, warnings))
+    });
     let Some(settings) = settings_for("--check-config", read) else {
         return ExitCode::from(2);
     };
@@ -266,6 +274,7 @@ fn failure(error: &NodeError) -> ExitCode {
         | NodeError::Secrets(_)
         | NodeError::Threads(_)
         | NodeError::Tls(_)
+        | NodeError::Trust(_)
         | NodeError::Raft(_)
         | NodeError::Fatal(_) => ExitCode::FAILURE,
     }

@@ -167,6 +167,11 @@ fn open(dir: &Directory, own: Option<Peer>) -> Result<NodeSettings> {
 
 /// Returns the Unix account that may connect without a token, or `None` if every account may.
 fn owner_by(settings: &NodeSettings) -> Result<Option<Owner>> {
+    if !settings.config.security.trusted_networks.is_empty() {
+        let why = "security.trusted_networks is a setting of `metaserver`: remove it from config.yaml. `minfs server` admits \
+                   other machines with --network";
+        return Err(why.into());
+    }
     if settings.config.security.open_to_all {
         log::warn!(
             "every account of this machine can read, change and delete all files (security.open_to_all)"

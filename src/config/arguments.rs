@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 use minfs_daemon::at_rest;
 use minfs_daemon::settings::values::{accept_home, accept_homes};
+use minfs_security::callers::trusted;
 use minfs_security::settings as security;
 
 use super::Overrides;
@@ -48,6 +49,9 @@ pub struct NodeArguments {
     /// The options that override settings of the configuration file.
     #[command(flatten)]
     pub overrides: Overrides,
+    /// The option that overrides `security.trusted_networks`.
+    #[command(flatten)]
+    pub trusted: trusted::Arguments,
     /// Encryption at rest.
     #[command(flatten)]
     pub encryption: at_rest::Arguments,

@@ -8,6 +8,7 @@ use minfs_actors::raft_node::copies::CopySettings;
 use minfs_daemon::at_rest::AtRest;
 use minfs_proto::transport::address::HostPort;
 use minfs_security::callers::accounts::Owner;
+use minfs_security::callers::trusted::{Exposure, TrustError, Trusted};
 use minfs_security::transport::old_clients::OldClients;
 
 use super::{Config, ConfigError, Peer, Security};
@@ -125,6 +126,24 @@ impl NodeSettings {
             tls: *tls,
             dir: if own.is_dir() { own } else { dir.clone() },
         }
+    }
+
+    /// Returns who may connect to `metaserver` without a certificate, as [`Exposure::trusted`] does. `was_open` is true
+    /// if a release that served everybody has created the data directory.
+    ///
+    /// # Errors
+    /// Fails if the MetaServer must not start with these settings.
+    pub fn trusted(&self, was_open: bool) -> Result<Option<Trusted>, TrustError> {
+        let is_public = |address: &&str| HostPort::split(address).is_none_or(|it| !it.is_loopback());
+        let addresses = [self.peer.grpc_addr.as_str(), self.peer.raft_addr.as_str()];
+        let exposure = Exposure {
+            tls: self.config.security.tls,
+            networks: &self.config.security.trusted_networks,
+            public_address: addresses.into_iter().find(is_public),
+            dir: &self.data_dir,
+            was_open,
+        };
+        exposure.trusted()
     }
 
     /// Returns why this node would be unacceptable in a cluster that requires encryption at rest, or `None` if the node

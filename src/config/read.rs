@@ -379,7 +379,7 @@ pub(super) fn list<T>(
     }
 }
 
-/// Parses one element of `security.legacy_networks`.
+/// Parses one element of `security.trusted_networks` or `security.legacy_networks`.
 pub(super) fn network(value: &Value) -> Result<IpNet, String> {
     parse_network(&text(value)?)
 }

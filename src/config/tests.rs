@@ -264,6 +264,9 @@ fn every_key_changes_its_setting() {
     });
     check("security.tls", "required", &|c| c.security.tls = Mode::Required);
     check("security.dir", "/s", &|c| c.security.dir = "/s".into());
+    check("security.trusted_networks", "[10.2.0.0/16]", &|c| {
+        c.security.trusted_networks = vec!["10.2.0.0/16".parse().unwrap()]
+    });
     check("security.legacy_networks", "[10.1.0.0/16]", &|c| {
         c.security.legacy_networks = vec!["10.1.0.0/16".parse().unwrap()]
     });

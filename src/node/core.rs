@@ -11,6 +11,7 @@ use minfs_daemon::disk::copies;
 use minfs_daemon::monitoring;
 use minfs_daemon::observability::record::Recorder;
 use minfs_security::callers::tickets::TicketOffice;
+use minfs_security::callers::trusted::Trusted;
 use minfs_security::transport::old_clients::{OldClients, port_for_old_clients};
 use minfs_security::{Mode, Role, Secrets, Tls};
 use openraft::storage::RaftLogReader;
@@ -89,10 +90,11 @@ impl Core {
     pub async fn open(
         settings: NodeSettings,
         identity: Identity,
+        trusted: Option<Trusted>,
     ) -> Result<(Core, Option<UnverifiedState>), NodeError> {
         let data = |source| data_error(&settings, source);
         let tls = Tls::open_server(&settings.security(), Role::MetaServer, Some(&settings.name))?;
-        let security = security(&settings, &tls)?;
+        let security = security(&settings, &tls, trusted.as_ref())?;
         // In `minfs server`, accounts other than the owner need tickets to access blocks, even without TLS. Without
         // `secrets.key` they cannot have a token, so they need no tickets either.
         let has_tokens = settings.owner.is_some() && security.secrets.is_some();
@@ -105,6 +107,7 @@ impl Core {
         };
         let tls = tls
             .owned_by(settings.owner)
+            .trusting(trusted)
             .on_refusal(security.record.of_connections());
         let config = &settings.config;
         let options = StorageOptions {
@@ -176,6 +179,28 @@ impl Core {
         Ok((core, unverified))
     }
 
+    /// Logs where the node serves, and whom it serves without a certificate.
+    pub fn log_start(&self) {
+        let settings = &self.settings;
+        log::info!(
+            "{} serves clients on {} and peers on {}, data in {}, incarnation {}",
+            settings.name,
+            settings.grpc_listen,
+            settings.raft_listen,
+            settings.data_dir.display(),
+            self.identity.incarnation()
+        );
+        if self.security.open {
+            log::warn!(
+                "{} is open: everybody who reaches it can read, change and delete all files. Set security.tls to \
+                 required, or name the cluster's networks in security.trusted_networks",
+                settings.grpc_listen
+            );
+        } else if let Some(trusted) = self.channels.tls().trusted() {
+            log::info!("without a certificate, this MetaServer admits {trusted}");
+        }
+    }
+
     /// The error for a failure in the data directory.
     pub fn data_error(&self, source: io::Error) -> NodeError {
         data_error(&self.settings, source)
@@ -183,7 +208,7 @@ impl Core {
 }
 
 /// Opens the audit log, and loads the secret that encrypts the users' access keys.
-fn security(settings: &NodeSettings, tls: &Tls) -> Result<Security, NodeError> {
+fn security(settings: &NodeSettings, tls: &Tls, trusted: Option<&Trusted>) -> Result<Security, NodeError> {
     let logging = &settings.config.logging;
     let required = tls.mode() == Mode::Required;
     let listen: Result<SocketAddr, _> = settings.grpc_listen.parse();
@@ -191,7 +216,10 @@ fn security(settings: &NodeSettings, tls: &Tls) -> Result<Security, NodeError> {
     Ok(Security {
         record: Recorder::open(logging.record.as_deref(), logging.record_keep).map_err(NodeError::Record)?,
         required,
-        open: !required && !is_local && settings.owner.is_none(),
+        open: !required
+            && !is_local
+            && settings.owner.is_none()
+            && trusted.is_none_or(Trusted::admits_everybody),
         old_clients: settings.old_clients(),
         secrets: Secrets::open(&settings.security().dir)?.map(Arc::new),
     })

@@ -32,6 +32,11 @@ fn secrets_at_start() {
 }
 
 #[test]
+fn strangers() {
+    run("strangers", &[]);
+}
+
+#[test]
 fn an_office() {
     if modules().is_some() {
         run("office", &[]);

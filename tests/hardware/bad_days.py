@@ -355,6 +355,7 @@ def test_a_cluster_forms_serves_and_fails_over_while_dns_is_slow():
     peers = ", ".join(f'{{id: m{n}, raft_addr: "m{n}.test:1009{n}", grpc_addr: "m{n}.test:909{n}"}}' for n in range(3))
     cluster = "{default_replication: 1, min_write_replicas: 1}"
     Path("config.yaml").write_text(f"etcd: {{endpoints: []}}\ncluster: {cluster}\nraft: {{peers: [{peers}]}}\n")
+    os.environ["MINFS_TRUSTED_NETWORKS"] = "127.0.0.0/8"
     os.environ["MINFS_SERVER"] = servers = ",".join(f"m{n}.test:909{n}" for n in range(3))
     nodes = [start(f"m{n}", f"metaserver --config config.yaml --node-id m{n} --data-dir m{n} --bootstrap") for n in range(3)]
     start("d", f"dataserver --id d --data-dir d --advertise d.test:8001 --listen 127.0.0.1 --metaserver {servers}")
@@ -379,7 +380,7 @@ def test_a_node_is_added_while_dns_is_slow():
     meta_server("m.test", 1)
     peer = '{id: new, raft_addr: "new.test:10091", grpc_addr: "new.test:9091"}'
     Path("new.yaml").write_text(Path("config.yaml").read_text().replace("peers: [", f"peers: [{peer}, "))
-    start("new", "metaserver --config new.yaml --node-id new --data-dir new")
+    start("new", "metaserver --config new.yaml --node-id new --data-dir new --trusted-networks 127.0.0.0/8")
     until("the new node listens", lambda: ":9091 " in run("ss -ltn"))
     run("minfs --timeout 60s node add new.test:9091")
     assert "new.test:9091" in run("minfs node list")

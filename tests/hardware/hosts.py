@@ -29,6 +29,7 @@ from wait import repeating, until  # noqa: E402, F401
 
 NEAR, FAR = "10.66.0.1", "10.66.0.2"
 KEYS = {"MINFS_ACCESS_KEY": "tester", "MINFS_SECRET_KEY": "a-made-up-secret"}
+TRUSTED = "--trusted-networks 10.66.0.0/24"
 processes = []
 
 
@@ -114,12 +115,12 @@ def meta_server(host, replication, more="", scheduler=""):
     more = f"scheduler: {{balance_rate: 0, {scheduler}}}\n{more}"
     Path("config.yaml").write_text(f"etcd: {{endpoints: []}}\ncluster: {cluster}\nraft: {{peers: [{peer}]}}\n{more}")
     os.environ["MINFS_SERVER"] = f"{host}:9090"
-    start("m", "metaserver --config config.yaml --node-id m --data-dir m --bootstrap")
+    start("m", f"metaserver --config config.yaml --node-id m --data-dir m --bootstrap {TRUSTED}")
     run("minfs mkdir /up")
 
 
 def data_server(number, host, more="", before=""):
-    options = f"--id d{number} --data-dir d{number} --advertise {host}:800{number} --listen {host} {more}"
+    options = f"--id d{number} --data-dir d{number} --advertise {host}:800{number} --listen {host} {TRUSTED} {more}"
     process = start(f"d{number}", f"{before} dataserver {options} --metaserver {os.environ['MINFS_SERVER']}")
     until(f"d{number} is ready", lambda: fetch(f"{host}:1100{number}", "/ready")[0] == 200)
     return process

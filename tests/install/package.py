@@ -98,6 +98,7 @@ def one_machine(host):
 
     # A cluster of one, as docs/guides/deploy.md makes it.
     settings = "raft: { peers: [{ id: one, raft_addr: 'one:10090', grpc_addr: 'one:9090' }] }\netcd: { endpoints: [] }\n"
+    settings += "security: { trusted_networks: [127.0.0.0/8, 10.0.0.0/8] }\n"
     host("cat >/etc/minfs/config.yaml", input=settings + "cluster: { default_replication: 1 }\n")
     host("""install -d -o minfs -m 700 /var/lib/minfs/metaserver /var/log/minfs
         systemd-run --unit=first --uid=minfs metaserver --config /etc/minfs/config.yaml --node-id one \
@@ -105,7 +106,7 @@ def one_machine(host):
     host.until("minfs ls /")
     host("""systemctl stop first
         mkdir /etc/systemd/system/dataserver.service.d
-        printf '[Service]\\nEnvironment=METASERVERS=one:9090\\n' >/etc/systemd/system/dataserver.service.d/override.conf
+        printf '[Service]\\nEnvironment=METASERVERS=one:9090 MINFS_TRUSTED_NETWORKS=127.0.0.0/8,10.0.0.0/8\\n' >/etc/systemd/system/dataserver.service.d/override.conf
         systemctl enable --now metaserver dataserver""")
     host.until("curl -fs localhost:11001/ready")
     host("minfs put /shared/file /file", user="anna")

@@ -16,7 +16,7 @@ use minfs_security::{Mode, Role};
 use tempfile::TempDir;
 
 use super::cluster::{Cluster, EVENTUALLY, Port, Setup};
-use super::process::{Logged, Running, processor_time, program};
+use super::process::{Logged, Running, TRUSTED_NETWORKS, processor_time, program};
 use super::wait::until;
 
 /// Returns a configuration with short timeouts, so that a DataServer is declared lost after seconds instead of minutes.
@@ -121,6 +121,7 @@ impl DataServers {
             .arg("--data-dir")
             .arg(&server.data)
             .env_remove("RUST_LOG")
+            .envs([TRUSTED_NETWORKS])
             .envs(server.environment.iter().cloned())
             .spawn_logged(&server.log);
         server.process = Some(child);

@@ -28,7 +28,7 @@ use minfs_security::{Authority, Identity, Mode, Role as Who, Settings, Tls};
 use tempfile::TempDir;
 use tonic::transport::Channel;
 
-use super::process::{self, Logged, Running, Signal, processor_time, program};
+use super::process::{self, Logged, Running, Signal, TRUSTED_NETWORKS, processor_time, program};
 #[allow(unused_imports, reason = "not every test program takes turns")]
 pub use super::turns::{Turn, shared_turn, turn};
 use super::wait::{eventually, until};
@@ -505,6 +505,7 @@ impl Cluster {
             .arg(&node.data)
             .args(arguments)
             .env_remove("RUST_LOG")
+            .envs([TRUSTED_NETWORKS])
             .envs(node.environment.iter().map(|(name, value)| (name, value)))
             .current_dir(self.dir.path())
             .spawn_logged(&node.log);

@@ -9,6 +9,13 @@ use std::time::Duration;
 pub use rustix::process::Signal;
 use rustix::process::{Pid, WaitId, WaitIdOptions, kill_process, waitid};
 
+/// The variable that admits the other accounts and the network namespaces which tests use as clients and servers.
+/// Earlier releases ignore it, whereas they would refuse the option.
+pub const TRUSTED_NETWORKS: (&str, &str) = (
+    "MINFS_TRUSTED_NETWORKS",
+    "127.0.0.0/8,::1,10.0.0.0/8,192.0.2.0/24",
+);
+
 /// A process that is killed when this value is dropped, so that a failing test leaves nothing running.
 pub struct Running(pub Child);
 

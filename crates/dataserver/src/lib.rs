@@ -53,6 +53,7 @@ use minfs_daemon::observability::logging::LoggingError;
 use minfs_daemon::observability::record::Recorder;
 use minfs_security::TlsError;
 use minfs_security::callers::accounts::Owner;
+use minfs_security::callers::trusted::TrustError;
 use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
@@ -89,6 +90,9 @@ pub enum StartError {
     /// The certificates cannot be used.
     #[error("{0} (--security-dir)")]
     Tls(#[from] TlsError),
+    /// The DataServer could not keep strangers out.
+    #[error("{0}")]
+    Trust(#[from] TrustError),
     /// The audit log cannot be opened.
     #[error("{0} (--record)")]
     Record(#[from] LoggingError),

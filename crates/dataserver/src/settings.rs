@@ -17,6 +17,7 @@ use minfs_daemon::settings::tuning::Tuning;
 use minfs_daemon::settings::values::{accept_home, parse_duration, parse_id};
 use minfs_etcd::DATA_SERVERS;
 use minfs_proto::transport::address::HostPort;
+use minfs_security::callers::trusted;
 use minfs_security::settings as security;
 use minfs_security::transport::old_clients::parse_network;
 
@@ -68,6 +69,9 @@ pub struct Arguments {
     /// The encryption of connections.
     #[command(flatten)]
     pub security: security::Arguments,
+    /// The networks that need no certificate.
+    #[command(flatten)]
+    pub trusted: trusted::Arguments,
     /// The encryption of the data directory.
     #[command(flatten)]
     pub encryption: at_rest::Arguments,
@@ -118,6 +122,8 @@ pub struct Settings {
     pub etcd_prefix: String,
     /// How connections are secured.
     pub security: security::Settings,
+    /// The networks that may access all blocks without a certificate, unless TLS is required.
+    pub trusted_networks: Vec<IpNet>,
     /// The networks from which old clients may connect. If the list is empty, no port is opened for old clients.
     pub legacy_networks: Vec<IpNet>,
     /// The path of the audit log, which records rejected connections and tickets.
@@ -159,6 +165,7 @@ impl Settings {
             etcd: Vec::new(),
             etcd_prefix: DATA_SERVERS.to_owned(),
             security: security::Settings::default(),
+            trusted_networks: Vec::new(),
             legacy_networks: Vec::new(),
             record: None,
             heartbeat_interval: Duration::from_secs(5),
@@ -257,6 +264,7 @@ impl Arguments {
             etcd: list("--etcd", self.etcd.as_deref(), addresses::ETCD)?,
             etcd_prefix: self.etcd_prefix,
             security: security.map_err(wrong("--tls"))?,
+            trusted_networks: self.trusted.networks().unwrap_or_default(),
             legacy_networks: self.legacy_networks,
             record: self.record,
             heartbeat_interval: self.heartbeat_interval,

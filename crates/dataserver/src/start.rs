@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use minfs_client::{Client, Options, Source};
 use minfs_daemon::observability::record::{self, Recorder};
+use minfs_proto::transport::address::HostPort;
 use minfs_security::callers::accounts::Owner;
 use minfs_security::callers::tickets::TicketKeys;
+use minfs_security::callers::trusted::{Exposure, TrustError, Trusted};
 use minfs_security::transport::old_clients::OldClients;
 use minfs_security::{Mode, Role, Tls};
 use tokio::net::TcpListener;
@@ -105,6 +107,12 @@ impl Startup {
             (true, true) => return Err(StartError::NobodyToReportTo),
         };
         let tls = Tls::open_server(&settings.security, Role::DataServer, settings.id.as_deref())?;
+        // `minfs server` has its own check of accounts, which also admits the holders of tickets.
+        let tls = if standalone {
+            tls
+        } else {
+            tls.trusting(trusted(&settings)?)
+        };
         let record = Recorder::open(settings.record.as_deref(), record::KEEP)?;
         let tls = tls.owned_by(owner).on_refusal(record.of_connections());
         // The cluster knows this DataServer by the name in its certificate.
@@ -134,12 +142,7 @@ impl Startup {
             copy_check.store_address(&addr);
         }
         log_start(&id, &addr, &store, &owning_cluster);
-        if tls.mode() != Mode::Required && !local_addr.ip().is_loopback() {
-            log::warn!(
-                "{local_addr} is open: everybody who reaches it can read, change and delete all blocks. Start this \
-                 DataServer with --tls required"
-            );
-        }
+        log_access(&tls, local_addr);
         let mut ports = Ports::new();
         ports.copies = Some(copy_check.clone());
         let startup = Startup {
@@ -326,6 +329,22 @@ fn advertised(settings: &Settings, listening: SocketAddr) -> String {
         })
 }
 
+/// Returns who may connect without a certificate, as [`Exposure::trusted`] does.
+fn trusted(settings: &Settings) -> Result<Option<Trusted>, TrustError> {
+    let address = advertised(settings, settings.listen);
+    // A DataServer that advertises `localhost` expects no other machine, even if it listens on all interfaces.
+    let is_local =
+        settings.listen.ip().is_loopback() || HostPort::split(&address).is_some_and(|it| it.is_loopback());
+    let exposure = Exposure {
+        tls: settings.security.tls,
+        networks: &settings.trusted_networks,
+        public_address: (!is_local).then_some(address.as_str()),
+        dir: &settings.data_dir,
+        was_open: identity::was_open(&settings.data_dir),
+    };
+    exposure.trusted()
+}
+
 /// Fails if the data directory is a clone of a running DataServer's directory, and reports the conflict to the leader.
 async fn refuse_copy(
     check: &CopyCheck,
@@ -410,4 +429,17 @@ fn log_start(id: &str, addr: &str, store: &BlockStore, owning_cluster: &OwningCl
         store.dir().display(),
         owning_cluster.cluster().unwrap_or("unknown")
     );
+}
+
+fn log_access(tls: &Tls, listening: SocketAddr) {
+    let admits_everybody =
+        tls.mode() != Mode::Required && tls.trusted().is_none_or(Trusted::admits_everybody);
+    if admits_everybody && !listening.ip().is_loopback() {
+        log::warn!(
+            "{listening} is open: everybody who reaches it can read, change and delete all blocks. Start this \
+             DataServer with --tls required, or name the cluster's networks in --trusted-networks"
+        );
+    } else if let Some(trusted) = tls.trusted() {
+        log::info!("without a certificate, this DataServer admits {trusted}");
+    }
 }

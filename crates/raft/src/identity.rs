@@ -16,6 +16,7 @@ use std::time::UNIX_EPOCH;
 use std::{fmt, io};
 
 use minfs_daemon::disk::durable::{self, DirectoryLock};
+use minfs_daemon::disk::guarded;
 use minfs_state::encoding::OtherFormat;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -140,6 +141,11 @@ pub fn refuse_first_server(dir: &Path, shared: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Returns whether a release that served everybody has created the data directory `dir`.
+pub fn was_open(dir: &Path) -> bool {
+    guarded::was_open(&dir.join("raft"), &["identity"])
+}
+
 /// Refuses a directory in format 3 before anything in it is changed. The error explains how to convert it.
 fn refuse_format_3(dir: &Path) -> io::Result<()> {
     let identity = fs::read_to_string(dir.join("raft/identity"));
@@ -231,6 +237,7 @@ impl Identity {
                 if raft.join("log").exists() {
                     return Err(invalid(&path, "the file is missing, but the directory has a log"));
                 }
+                guarded::mark(&raft)?;
                 let incarnation = random_incarnation();
                 let content = IdentityFile {
                     name: name.to_owned(),

@@ -6,3 +6,4 @@ pub(crate) mod ipv6;
 pub(crate) mod revocation;
 pub(crate) mod rights;
 pub(crate) mod security;
+pub(crate) mod strangers;

@@ -26,7 +26,7 @@ use crate::support::minfs::{done, got, put};
 use crate::support::process::program;
 use crate::support::skip::root_or_skip;
 
-const NOBODY: u32 = 65534;
+pub(crate) const NOBODY: u32 = 65534;
 
 /// A directory that every account can enter, with the program `minfs`.
 struct Machine {
@@ -91,7 +91,7 @@ fn refused(output: &Output, why: &str) {
     assert!(!output.status.success() && said.contains(why), "{output:?}");
 }
 
-async fn connect_as(uid: u32, port: u16) -> TcpStream {
+pub(crate) async fn connect_as(uid: u32, port: u16) -> TcpStream {
     let socket = TcpSocket::new_v4().unwrap();
     fchown(&socket, Some(uid), None).unwrap();
     socket
@@ -100,7 +100,7 @@ async fn connect_as(uid: u32, port: u16) -> TcpStream {
         .unwrap()
 }
 
-async fn call_as(uid: u32, port: u16, path: &str, message: &[u8]) -> Option<Code> {
+pub(crate) async fn call_as(uid: u32, port: u16, path: &str, message: &[u8]) -> Option<Code> {
     let claims = [
         (metadata::USER, "admin"),
         (metadata::FORWARDED, "1"),
@@ -111,7 +111,7 @@ async fn call_as(uid: u32, port: u16, path: &str, message: &[u8]) -> Option<Code
 }
 
 /// The length that a direct read is answered with.
-async fn read_directly(uid: u32, port: u16, block: u64, ticket: &[u8]) -> u64 {
+pub(crate) async fn read_directly(uid: u32, port: u16, block: u64, ticket: &[u8]) -> u64 {
     let mut stream = connect_as(uid, port).await;
     let request = [
         &direct_reads::PREFACE[..],
@@ -121,7 +121,7 @@ async fn read_directly(uid: u32, port: u16, block: u64, ticket: &[u8]) -> u64 {
     stream.read_u64().await.unwrap()
 }
 
-fn port_of(address: &str) -> u16 {
+pub(crate) fn port_of(address: &str) -> u16 {
     HostPort::split(address).unwrap().port
 }
 

@@ -21,13 +21,14 @@ pub(super) enum Kind {
 }
 
 /// The names of the files and subdirectories that belong in a data directory.
-pub(super) const ENTRIES: [&str; 14] = [
+pub(super) const ENTRIES: [&str; 15] = [
     "lock",
     "id",
     "cluster",
     "former-epochs",
     "address",
     minfs_daemon::disk::copies::MARK,
+    minfs_daemon::disk::guarded::MARK,
     "metaservers",
     "served",
     "known-at",

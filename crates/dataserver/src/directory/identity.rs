@@ -6,13 +6,18 @@
 use std::io;
 use std::path::Path;
 
-use minfs_daemon::disk::durable;
+use minfs_daemon::disk::{durable, guarded};
 use minfs_daemon::settings::values::parse_id;
 
 /// Returns the port-based default id that the first release used, if that release created `dir`. Such a directory has a
 /// `cluster` file but no `id` file.
 pub(crate) fn of_first_release(dir: &Path, port: u16) -> Option<String> {
     (dir.join("cluster").exists() && !dir.join("id").exists()).then(|| format!("ds-{port}"))
+}
+
+/// Returns whether a release that served everybody has created `dir`.
+pub(crate) fn was_open(dir: &Path) -> bool {
+    guarded::was_open(dir, &["id", "cluster"])
 }
 
 /// Returns the id of the data directory `dir`. `given` is the value of `--id`.
@@ -24,6 +29,9 @@ pub(crate) fn identity(dir: &Path, given: Option<&str>) -> io::Result<String> {
     let kept = match std::fs::read_to_string(&path) {
         Ok(text) => text.trim().to_owned(),
         Err(e) if e.kind() == io::ErrorKind::NotFound => {
+            if !was_open(dir) {
+                guarded::mark(dir)?;
+            }
             // The random id has 48 bits. Among 10,000 DataServers, the chance that any two share an id is about one in
             // five million.
             let drawn = || format!("ds-{:012x}", rand::random::<u64>() >> 16);
@@ -61,6 +69,17 @@ mod tests {
             refused.contains(&format!("belong to DataServer {one}, not to ds-7")),
             "{refused}"
         );
+    }
+
+    #[test]
+    fn only_a_directory_of_an_earlier_release_was_open() {
+        for (file, expected) in [("other", false), ("id", true), ("cluster", true)] {
+            let dir = tempfile::tempdir().unwrap();
+            std::fs::write(dir.path().join(file), "a").unwrap();
+            assert_eq!(was_open(dir.path()), expected, "{file}");
+            identity(dir.path(), None).unwrap();
+            assert_eq!(was_open(dir.path()), expected, "{file}");
+        }
     }
 
     #[test]

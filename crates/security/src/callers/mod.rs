@@ -5,3 +5,4 @@ pub(crate) mod guesses;
 pub(crate) mod process;
 pub mod tickets;
 pub(crate) mod token;
+pub mod trusted;

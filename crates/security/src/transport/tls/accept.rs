@@ -11,6 +11,7 @@ use tonic::codegen::http::Extensions;
 
 use super::{Tls, refused};
 use crate::callers::accounts::{Account, OWNER_ONLY};
+use crate::callers::trusted;
 use crate::transport::old_clients::FromOldClient;
 use crate::transport::stream::Encrypted;
 use crate::{Identity, Mode, Stream};
@@ -43,6 +44,8 @@ pub struct Caller {
     /// Whether the connection is unencrypted although TLS is required. The connection is kept open, so that the client
     /// gets an explanatory status for each call instead of a broken connection.
     pub must_encrypt: bool,
+    /// Whether the client has no certificate and is not [trusted](trusted::Trusted). This connection is kept open, too.
+    pub is_stranger: bool,
     /// The Unix account on this machine that has opened the connection.
     pub account: Account,
 }
@@ -50,20 +53,23 @@ pub struct Caller {
 impl Caller {
     /// Returns whether all requests on this connection must be refused.
     pub fn is_refused(&self) -> bool {
-        self.must_encrypt || self.is_old && self.account == Account::Other
+        self.must_encrypt || self.is_stranger || self.is_old && self.account == Account::Other
     }
 
     /// Puts the identity and the account into the extensions of a request.
     ///
     /// # Errors
-    /// Fails with `UNAUTHENTICATED` if the connection must be encrypted but is not, or if another Unix account uses the
-    /// port for old clients.
+    /// Fails with `UNAUTHENTICATED` if the connection must be encrypted but is not, if the client is a stranger, or if
+    /// another Unix account uses the port for old clients.
     pub fn introduce(&self, extensions: &mut Extensions) -> Result<(), Status> {
         if self.must_encrypt {
             return Err(Status::unauthenticated(
                 "only encrypted connections are served here: name the directory with your certificate \
                  (--security-dir or MINFS_SECURITY_DIR)",
             ));
+        }
+        if self.is_stranger {
+            return Err(Status::unauthenticated(trusted::refusal(self.address)));
         }
         if self.is_refused() {
             return Err(Status::unauthenticated(OWNER_ONLY));
@@ -101,6 +107,9 @@ impl Tls {
         let accepted = self.identify(socket, address).await;
         match &accepted {
             Ok((_, caller)) if caller.must_encrypt => self.report(address, &refused(MUST_ENCRYPT)),
+            Ok((_, caller)) if caller.is_stranger => {
+                self.report(address, &refused(trusted::refusal(address)))
+            }
             Ok((_, caller)) if caller.is_refused() => self.report(address, &refused(OWNER_ONLY)),
             Ok(_) => {}
             Err(error) => self.report(address, error),
@@ -119,12 +128,14 @@ impl Tls {
 
     async fn identify(&self, mut socket: TcpStream, peer: IpAddr) -> io::Result<(Stream, Caller)> {
         let (account, address) = self.origin_of(&mut socket, peer).await?;
+        let needs_certificate = self.needs_certificate(&socket, address);
         let plain = |socket, must_encrypt| {
             let caller = Caller {
                 address,
                 identity: None,
                 is_old: false,
                 must_encrypt,
+                is_stranger: needs_certificate,
                 account,
             };
             (Stream::Plain(socket), caller)
@@ -151,6 +162,7 @@ impl Tls {
         };
         let caller = Caller {
             address,
+            is_stranger: needs_certificate && identity.is_none(),
             identity,
             is_old: false,
             must_encrypt: false,

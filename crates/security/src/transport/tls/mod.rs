@@ -7,7 +7,7 @@
 //! - `dial` opens connections, and checks the server's certificate.
 //! - `accept` accepts connections, and identifies the client.
 //! - `reload` keeps the certificates up to date, and watches their expiry.
-//! - `accounts` finds the Unix account behind a connection.
+//! - `accounts` finds the Unix account behind a connection, and knows who needs no certificate.
 //! - `relay` holds what a client remembers about a relay.
 //! - `old_clients` makes the exceptions for the Java SDK and the Go DataServer.
 
@@ -28,6 +28,7 @@ pub(crate) use self::accept::{HANDSHAKE, MUST_ENCRYPT, begins_with_handshake, fi
 pub use self::dial::Expected;
 pub(crate) use self::reload::{LOOK_INTERVAL, Shared};
 use crate::callers::accounts::Owner;
+use crate::callers::trusted::Trusted;
 use crate::pki::certificates::{CERTIFICATE, TlsError};
 use crate::transport::old_clients::OldClients;
 use crate::transport::relay::KnownRelay;
@@ -43,6 +44,8 @@ pub struct Tls {
     old_clients: Option<Arc<OldClients>>,
     /// The Unix account that runs the server. If `None`, all accounts on this machine are treated alike.
     owner: Option<Owner>,
+    /// The callers that need no certificate. If `None`, only the mode decides about callers without one.
+    trusted: Option<Arc<Trusted>>,
     on_refusal: Option<Arc<dyn OnRefusal>>,
     https: Https,
     pub(crate) relay: KnownRelay,

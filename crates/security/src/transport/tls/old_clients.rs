@@ -59,6 +59,7 @@ impl Caller {
             }),
             is_old: true,
             must_encrypt: false,
+            is_stranger: false,
             account,
         })
     }
