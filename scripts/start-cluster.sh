@@ -7,6 +7,8 @@
 # It takes the release build if there is one, and otherwise the unoptimized build of scripts/build.sh. It brings that build up
 # to date first. In the archive of a release, it takes the programs in bin/.
 #
+# The servers admit only your account and root. MINFS_TRUSTED_NETWORKS=127.0.0.0/8 admits all accounts of this machine.
+#
 # lib.sh lists the environment variables that change ports, directory and time.
 set -euo pipefail
 

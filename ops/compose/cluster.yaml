@@ -1,9 +1,19 @@
 # Runs three MetaServers, four DataServers and an S3 gateway on one machine, so that you can try a cluster and see how
 # it handles failures. Start it with:
 #   MINFS_ACCESS_KEY=… MINFS_SECRET_KEY=… docker compose --file ops/compose/cluster.yaml up --wait
-# The servers do not use TLS. Every container in this network, and every account on this machine, can therefore read and
-# change all files.
+# The servers admit only the containers of this file. Everybody else, including the accounts of this machine, needs the
+# S3 key.
 name: minfs-cluster
+
+# The containers get addresses from the upper half of the subnet, and only that half is trusted. This machine and other
+# networks appear with the gateway's address. Set MINFS_SUBNET to other three numbers if the subnet is taken.
+networks:
+  default:
+    ipam:
+      config:
+        - subnet: ${MINFS_SUBNET:-10.231.77}.0/24
+          gateway: ${MINFS_SUBNET:-10.231.77}.1
+          ip_range: &containers ${MINFS_SUBNET:-10.231.77}.128/25
 
 x-server: &server
   image: ${MINFS_IMAGE:-minfs:latest}
@@ -17,11 +27,13 @@ x-health: &health { interval: 5s, timeout: 5s, start_period: 60s }
 
 x-metaserver: &metaserver
   <<: *server
+  environment: { MINFS_TRUSTED_NETWORKS: *containers }
   entrypoint: [metaserver, --config, /etc/minfs/config.yaml, --data-dir, /data, --bootstrap]
   healthcheck: { <<: *health, test: [CMD, minfs, ready, "12090"] }
 
 x-dataserver: &dataserver
   <<: *server
+  environment: { MINFS_TRUSTED_NETWORKS: *containers }
   entrypoint: [dataserver, --metaserver, "m1:9090,m2:9090,m3:9090", --data-dir, /data]
   healthcheck: { <<: *health, test: [CMD, minfs, ready, "11001"] }
 

@@ -134,8 +134,12 @@ def test_listening_everywhere_as_localhost_admits_no_other_machine():
 
 def test_optional_tls_admits_certificates_and_no_stranger():
     _, stranger = machines()
-    for command in ["init", "issue metaserver m1", "issue dataserver d1"]:
-        run(f"minfs security {command}")
+    # The key has the format of the CA that the Helm chart generates.
+    os.mkdir("security")
+    run("openssl ecparam -name prime256v1 -genkey -noout -out security/ca.key")
+    run("openssl req -x509 -key security/ca.key -subj /CN=CA -out security/ca.pem")
+    for owner in ["user admin", "metaserver m1", "dataserver d1"]:
+        run(f"minfs security issue {owner}")
     configure(HOST, more="security: {tls: optional}")
     serve(HOST, more="--security-dir security/d1 --tls optional")
     is_refused(stranger)

@@ -270,7 +270,7 @@ def cluster(user):
     user.type(f"helm lint --strict {CHART}\nkubectl apply -k {Path.home()}/.cache/minfs/csi/crd\nkubectl wait crd --all --for condition=established")
     log = (user.home / "snapshots.log").open("w")
     subprocess.Popen(["snapshot-controller", f"--kubeconfig={os.environ['KUBECONFIG']}"], stdout=log, stderr=log)
-    user.manual("mode=cluster --wait")
+    user.type("helm install minfs ops/helm/minfs --set 'mode=cluster,tls=off,trustedNetworks={10.244.0.0/16,10.77.0.1}' --wait")
     user.type(block_of(GUIDE, "--namespace kube-system\n").strip() + " --set snapshotClass.name=minfs --wait")
     user.refused(f"helm upgrade minfs-csi {CHART} -n kube-system --set root=/other", "cannot change")
     crashes(user)

@@ -1,6 +1,6 @@
 """The Helm chart under a real kubelet, with the commands of the manual and of its notes.
 
-    helm.py [standalone] [cluster] [secured] [integrations]
+    helm.py [standalone] [generated] [cluster] [secured] [integrations]
 """
 
 import json
@@ -21,6 +21,8 @@ from kubernetes import block_of, get, is_ready
 
 CHART = "ops/helm/minfs"
 MANUAL = ROOT / "docs/guides/install.md"
+# The pods, and the node on which this test runs.
+WITHOUT_TLS = "--set 'mode=cluster,tls=off,trustedNetworks={10.244.0.0/16,10.77.0.1}'"
 SERVERS = [f"minfs-{component}-{n}" for component in ("meta", "data") for n in range(3)]
 
 
@@ -101,7 +103,8 @@ class User(kubernetes.User):
     def uninstall(self):
         running()
         self.type("helm uninstall minfs --wait")
-        kinds = "pods,statefulsets,deployments,services,configmaps,secrets,poddisruptionbudgets"
+        self.shell("kubectl delete secret minfs-ca --ignore-not-found")
+        kinds = "pods,statefulsets,deployments,services,configmaps,secrets,poddisruptionbudgets,networkpolicies"
         until("all is gone", lambda: not self.shell(f"kubectl get {kinds} -l app.kubernetes.io/name=minfs -o name"))
 
 
@@ -132,7 +135,8 @@ def values(user):
         "dataservers.storage=10GB": "/dataservers/storage",
         "s3.buckets={Photos}": "/s3/buckets/0",
         "tls=required": "need mode=cluster",
-        "mode=cluster,signOn.providers.a=b": "signOn needs tls",
+        "mode=cluster,tls=off,signOn.providers.a=b": "signOn needs tls",
+        "mode=cluster,tls=off": "needs trustedNetworks",
         "mode=cluster,metaservers.config.security.tls=required": "security.tls is set by the chart",
     }.items():
         user.refused(f"helm install minfs {CHART} --set '{settings}'", why)
@@ -162,9 +166,25 @@ def evict(pod):
     return succeeds("kubectl", "create", "--raw", f"/api/v1/namespaces/default/pods/{pod}/eviction", "-f", "-", input=eviction.encode())
 
 
-def cluster(user):
+def generated(user):
     user.manual("mode=cluster --wait")
     user.follow_notes(SERVERS)
+    assert not [path for name in SERVERS for path in files_of(name).parent.rglob("ca.key")]
+    user.manual("issue user admin")
+    user.manual("user add anna")
+    user.refused("minfs --server localhost:9090 --timeout 5s ls /first", "only encrypted connections")
+    user.refused(f"helm upgrade minfs {CHART} --reuse-values --set tls=required", "add --set tls=generated")
+    authority = get("secrets/minfs-ca")["data"]
+    with user.rolling("meta", "data", "s3"):
+        user.type(f"helm upgrade minfs {CHART} --reuse-values --set image.tag=next --wait")
+    user.type(f"helm uninstall minfs --wait\nhelm install minfs {CHART} --set mode=cluster --wait")
+    assert get("secrets/minfs-ca")["data"] == authority
+
+
+def cluster(user):
+    user.type(f"helm install minfs {CHART} {WITHOUT_TLS} --wait")
+    user.follow_notes(SERVERS)
+    user.refused(f"helm upgrade minfs {CHART} --reset-values --set mode=cluster", "add --set tls=off")
     user.refused(f"helm upgrade minfs {CHART} --reset-values", "mode cannot change")
     user.refused(f"helm upgrade minfs {CHART} --reuse-values --set metaservers.replicas=5", "has 3 members")
     user.refused(f"helm upgrade minfs {CHART} --reuse-values --set tls=required", "tls=optional first")
@@ -189,7 +209,7 @@ def cluster(user):
 
     # All servers stop, and come back at other addresses. Then the cluster is secured.
     user.uninstall()
-    user.type(f"helm install minfs {CHART} --set mode=cluster --wait")
+    user.type(f"helm install minfs {CHART} {WITHOUT_TLS} --wait")
     user.follow_notes(SERVERS)
     user.check_files()
     user.manual("minfs security init")
@@ -273,7 +293,7 @@ def integrations(user):
             receiver = socket.create_server(("10.77.0.1", 8080), reuse_port=True)
 
 
-PARTS = {part.__name__: part for part in (standalone, cluster, secured, integrations)}
+PARTS = {part.__name__: part for part in (standalone, generated, cluster, secured, integrations)}
 
 
 def test(work):

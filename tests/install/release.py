@@ -142,7 +142,7 @@ def prepare(work):
 
 def charts(out):
     """A packed chart must give the same objects as its directory."""
-    values = {"minfs": "mode=cluster,s3.existingSecret=key", "minfs-csi": "server=minfs:9090"}
+    values = {"minfs": "mode=cluster,s3.existingSecret=key,caSecret=ca", "minfs-csi": "server=minfs:9090"}
     for name, file in CHARTS.items():
         template = [TOOLS / "helm", "template", "--kube-version=1.34.0", "--set", values[name], name]
         objects = run(*template, out / file)

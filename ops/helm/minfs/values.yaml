@@ -95,9 +95,24 @@ gateways:
   replicas: 2
   resources: { requests: { cpu: 100m, memory: 256Mi } }
 
-# Whether the cluster uses TLS: "off", optional or required. docs/guides/install.md shows how to create the Secrets that
-# contain the certificates.
-tls: "off"
+# How the cluster is secured. With `generated`, it requires TLS, and each pod issues its own certificate from the CA in
+# the Secret RELEASE-ca. With `required` or `optional`, you provide a Secret for each server (see
+# docs/guides/install.md). "off" needs `trustedNetworks`. You cannot change from or to `generated` after installation.
+tls: generated
+# The name of a Secret with the entries ca.pem, ca.key and secrets.key, for `tls: generated`. If empty, the chart
+# generates a Secret, and keeps it across upgrades and after an uninstallation.
+caSecret: ""
+# For `tls: "off"`: the networks that may read, change and delete all files, such as [10.244.0.0/16]. They must contain
+# the addresses of the release's pods.
+trustedNetworks: []
+
+networkPolicy:
+  # Creates NetworkPolicies for the MetaServers and DataServers. Only MetaServers reach the Raft port, and everybody
+  # reaches the monitoring ports.
+  enabled: true
+  # Who reaches the client ports besides the pods of this release and of the chart minfs-csi, in the format of a
+  # NetworkPolicy's `from`. If the list is empty and `tls` is not `generated`, everybody reaches these ports.
+  clients: []
 
 spread:
   # The node label by which servers are spread. Nodes that share a value of this label together run at most one

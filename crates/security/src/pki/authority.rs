@@ -10,15 +10,17 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use p256::pkcs8::EncodePrivateKey;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType, SignatureAlgorithm,
 };
 use ring::rand::{SecureRandom, SystemRandom};
+use rustls::pki_types::PrivateKeyDer;
 
 use crate::callers::tickets::{SECRET, SECRET_BYTES};
 use crate::pki::certificates::{
-    CA, CERTIFICATE, CRL, KEY, TlsError, read, read_certificates, read_chain, read_key,
+    CA, CERTIFICATE, CRL, KEY, TlsError, read, read_certificates, read_chain, read_private_key,
 };
 use crate::{Identity, Role};
 
@@ -126,9 +128,9 @@ impl Authority {
             }
             error => error.into(),
         };
-        let key = read_key(&dir.join(CA_KEY)).map_err(failed)?;
+        let key = read_private_key(&dir.join(CA_KEY)).map_err(failed)?;
         let certificates = read_certificates(&dir.join(CA)).map_err(failed)?;
-        let key = KeyPair::from_pem(&key).map_err(|error| authority_error(&dir.join(CA_KEY), error))?;
+        let key = key_pair(&key).map_err(|error| authority_error(&dir.join(CA_KEY), error))?;
         let issuer = Issuer::from_ca_cert_der(&certificates[0], key);
         Ok(Authority {
             dir: dir.to_owned(),
@@ -195,6 +197,16 @@ impl Authority {
         replace(&path, &secret, SECRET_MODE)?;
         Ok(secret)
     }
+}
+
+/// Reads the key of a CA. rcgen takes only PKCS #8, but Helm and `openssl ecparam` write a P-256 key in the format SEC 1.
+fn key_pair(key: &PrivateKeyDer<'_>) -> Result<KeyPair, rcgen::Error> {
+    let PrivateKeyDer::Sec1(key) = key else {
+        return KeyPair::try_from(key);
+    };
+    let key = p256::SecretKey::from_sec1_der(key.secret_sec1_der()).ok();
+    let converted = key.and_then(|key| key.to_pkcs8_der().ok());
+    KeyPair::try_from(converted.ok_or(rcgen::Error::CouldNotParseKeyPair)?.as_bytes())
 }
 
 /// Completes `params` for the certificate of a CA.

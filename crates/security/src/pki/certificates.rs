@@ -202,7 +202,7 @@ fn certificates(blocks: Vec<Block>) -> Vec<CertificateDer<'static>> {
 }
 
 /// The private key in a file, as PEM.
-pub(crate) fn read_key(path: &Path) -> Result<String, TlsError> {
+fn read_key(path: &Path) -> Result<String, TlsError> {
     Ok(read_blocks(path, PemKind::Key)?.swap_remove(0).to_pem())
 }
 

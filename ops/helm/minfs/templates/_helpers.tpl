@@ -1,7 +1,15 @@
 {{/* A template that takes a list gets the root first, and then the component: server, meta, data, s3 or console. */}}
 
-{{/* YAML reads a bare `off` as false. */}}
-{{- define "minfs.tls" }}{{ .Values.tls | default "off" }}{{ end }}
+{{/* The servers' security.tls. YAML reads a bare `off` as false. */}}
+{{- define "minfs.tls" }}
+{{- $tls := .Values.tls | default "off" }}
+{{- if ne $tls "generated" }}{{ $tls }}{{ else if eq .Values.mode "cluster" }}required{{ else }}off{{ end }}
+{{- end }}
+
+{{/* Empty unless each pod issues its own certificate from the release's CA. */}}
+{{- define "minfs.generates" }}{{ if and (eq .Values.mode "cluster") (eq (toString .Values.tls) "generated") }}true{{ end }}{{ end }}
+
+{{- define "minfs.caSecret" }}{{ .Values.caSecret | default (print .Release.Name "-ca") }}{{ end }}
 
 {{- define "minfs.keySecret" }}{{ .Values.s3.existingSecret | default (print .Release.Name "-key") }}{{ end }}
 
@@ -67,6 +75,9 @@ nodeSelector: {{ toJson . }}
 {{- end }}
 {{- with $.Values.tolerations }}
 tolerations: {{ toJson . }}
+{{- end }}
+{{- if include "minfs.generates" $ }}
+{{ include "minfs.issuer" . }}
 {{- end }}
 {{- if ne (last .) "server" }}
 affinity:
@@ -223,7 +234,61 @@ minfs/files: {{ toJson $files | sha256sum | quote }}
 - { name: MINFS_SERVER, value: {{ include "minfs.metaservers" . | quote }} }
 {{- if ne (include "minfs.tls" .) "off" }}
 - { name: MINFS_SECURITY_DIR, value: /etc/minfs/security }
-- { name: MINFS_TLS, value: {{ .Values.tls }} }
+- { name: MINFS_TLS, value: {{ include "minfs.tls" . }} }
+{{- end }}
+{{- end }}
+
+{{/* The files of the CA that a pod needs to issue its certificate. Only a MetaServer gets secrets.key. */}}
+{{- define "minfs.caFiles" }}ca.pem ca.key{{ if eq (last .) "meta" }} secrets.key{{ end }}{{ end }}
+
+{{/* The container that issues a new certificate whenever a pod starts. No other container sees the key of the CA. */}}
+{{- define "minfs.issuer" }}
+{{- $ := first . }}
+{{- $role := get (dict "meta" "metaserver" "data" "dataserver") (last .) | default "gateway" -}}
+initContainers:
+  - {{- include "minfs.unprivileged" (list $ "certificate") | nindent 4 }}
+    command: [minfs, security, issue, --dir=/ca]
+    args:
+      - {{ $role }}
+      - $(POD)
+      {{- if eq $role "gateway" }}
+      {{- $service := print $.Release.Name (ternary "-console" "" (eq (last .) "console")) }}
+      {{- $svc := printf "%s.%s.svc" $service $.Release.Namespace }}
+      {{- $hosts := list "localhost" "127.0.0.1" $service (trimSuffix ".svc" $svc) $svc (print $svc "." $.Values.clusterDomain) }}
+      {{- range $.Values.s3.domains }}
+      {{- $hosts = concat $hosts (list . (print "*." .)) }}
+      {{- end }}
+      - {{ print "--host=" (join "," $hosts) | quote }}
+      # Apple's clients refuse a certificate that is valid for more than 825 days.
+      - --valid=820days
+      {{- else }}
+      - --valid=3650days
+      {{- end }}
+    env: [{ name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }]
+    resources: {{ toJson (get $.Values (get (dict "meta" "metaservers" "data" "dataservers" "s3" "gateways" "console" "console") (last .))).resources }}
+    volumeMounts:
+      - { name: security, mountPath: /ca }
+      {{- range include "minfs.caFiles" . | splitList " " }}
+      - { name: ca, mountPath: /ca/{{ . }}, subPath: {{ . }}, readOnly: true }
+      {{- end }}
+{{- end }}
+
+{{- define "minfs.issuerVolumes" -}}
+- { name: security, emptyDir: { medium: Memory } }
+- name: ca
+  secret:
+    secretName: {{ include "minfs.caSecret" (first .) | quote }}
+    defaultMode: 288 # 0440
+    items:
+      {{- range include "minfs.caFiles" . | splitList " " }}
+      - { key: {{ . }}, path: {{ . }} }
+      {{- end }}
+{{- end }}
+
+{{/* The mount of a pod's security directory. */}}
+{{- define "minfs.securityMount" }}
+{{- if ne (include "minfs.tls" .) "off" }}
+- { name: security, mountPath: /etc/minfs/security, readOnly: true{{ if include "minfs.generates" . }}, subPathExpr: $(POD){{ end }} }
 {{- end }}
 {{- end }}
 
@@ -254,14 +319,13 @@ spec:
 
 {{/* The end of the container of a gateway or a console, and the volumes of its pod. */}}
 {{- define "minfs.gatewayVolumes" }}
-{{- $hasTls := ne (include "minfs.tls" .) "off" }}
     volumeMounts:
-      {{- if $hasTls }}
-      - { name: security, mountPath: /etc/minfs/security, readOnly: true }
-      {{- end }}
+      {{- include "minfs.securityMount" . | indent 6 }}
       {{- include "minfs.withFiles" (list . "volumeMounts") | indent 6 }}
 volumes:
-  {{- if $hasTls }}
+  {{- if include "minfs.generates" . }}
+  {{- include "minfs.issuerVolumes" (list . "s3") | nindent 2 }}
+  {{- else if ne (include "minfs.tls" .) "off" }}
   - name: security
     secret:
       secretName: {{ .Release.Name }}-s3

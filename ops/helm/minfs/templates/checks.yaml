@@ -14,7 +14,13 @@
 {{- if and .Values.signOn (eq .Values.mode "cluster") (eq $tls "off") }}
 {{- fail "signOn needs tls in a cluster" }}
 {{- end }}
-{{- range list "raft.peers" "security.tls" "security.dir" "server.grpc_port" "database.dir" "monitoring.port" }}
+{{- if and (eq .Values.mode "cluster") (eq $tls "off") .Release.IsInstall (not .Values.trustedNetworks) }}
+{{- fail "tls=off needs trustedNetworks, such as {10.244.0.0/16} for the pods' network: everybody in them can read, change and delete all files. Leave tls out to get a secured cluster" }}
+{{- end }}
+{{- if and .Values.trustedNetworks (or (eq .Values.mode "standalone") (include "minfs.generates" .)) }}
+{{- fail "trustedNetworks needs mode=cluster and tls=off" }}
+{{- end }}
+{{- range list "raft.peers" "security.tls" "security.trusted_networks" "security.dir" "server.grpc_port" "database.dir" "monitoring.port" }}
 {{- $path := splitList "." . }}
 {{- if hasKey (get $.Values.metaservers.config (first $path) | default dict) (last $path) }}
 {{- fail (printf "metaservers.config.%s is set by the chart" .) }}
@@ -30,8 +36,15 @@
 {{- if ne (int $meta.spec.replicas) (int .Values.metaservers.replicas) }}
 {{- fail (printf "metaservers.replicas cannot change: the cluster has %d members" (int $meta.spec.replicas)) }}
 {{- end }}
-{{- $before := dig "metadata" "annotations" "minfs/tls" $tls $meta }}
-{{- if and (ne $before $tls) (not (has "optional" (list $before $tls))) }}
-{{- fail (printf "tls cannot go from %s to %s in one step: upgrade with tls=optional first" $before $tls) }}
+{{- $wanted := .Values.tls | default "off" }}
+{{- $before := dig "metadata" "annotations" "minfs/tls" (ternary "off" $wanted (eq $wanted "generated")) $meta }}
+{{- if eq $before $wanted }}
+{{- else if has "generated" (list $before $wanted) }}
+{{- fail (printf "this release runs with tls=%s, and cannot change to tls=%s: add --set tls=%s. See \"Kubernetes\" in docs/guides/install.md" $before $wanted $before) }}
+{{- else if not (has "optional" (list $before $wanted)) }}
+{{- fail (printf "tls cannot go from %s to %s in one step: upgrade with tls=optional first" $before $wanted) }}
+{{- end }}
+{{- if and (include "minfs.generates" .) (not (lookup "v1" "Secret" .Release.Namespace (include "minfs.caSecret" .))) }}
+{{- fail (printf "the secret %s is missing, and the running servers would refuse a new CA: bring the secret back" (include "minfs.caSecret" .)) }}
 {{- end }}
 {{- end }}

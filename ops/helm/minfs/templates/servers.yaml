@@ -1,6 +1,7 @@
 {{- /* The MetaServers and the DataServers of a cluster. */}}
 {{- if eq .Values.mode "cluster" }}
-{{- $tls := include "minfs.tls" . -}}
+{{- $tls := .Values.tls | default "off" }}
+{{- $hasOwnSecrets := has $tls (list "optional" "required") -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -51,7 +52,7 @@ spec:
         kubectl.kubernetes.io/default-container: {{ $component }}
     spec:
       {{- include "minfs.pod" $c | nindent 6 }}
-      {{- if ne $tls "off" }}
+      {{- if $hasOwnSecrets }}
       # The pods of a StatefulSet all get the same secrets, and a `subPath` of them would not follow a renewal. So a sidecar copies this
       # pod's certificate to a volume of its own. The server sees no key of another one.
       initContainers:
@@ -92,6 +93,9 @@ spec:
           env:
             {{- include "minfs.clusterEnv" $ | nindent 12 }}
             {{- include "minfs.encryption" (list $ "env") | indent 12 }}
+            {{- with $.Values.trustedNetworks }}
+            - { name: MINFS_TRUSTED_NETWORKS, value: {{ join "," . | quote }} }
+            {{- end }}
             {{- range $values.env }}
             - {{ toJson . }}
             {{- end }}
@@ -102,15 +106,15 @@ spec:
             {{- if $isMeta }}
             - { name: config, mountPath: /etc/minfs/config, readOnly: true }
             {{- end }}
-            {{- if ne $tls "off" }}
-            - { name: security, mountPath: /etc/minfs/security, readOnly: true }
-            {{- end }}
+            {{- include "minfs.securityMount" $ | indent 12 }}
       volumes:
         {{- include "minfs.encryption" (list $ "volumes") | indent 8 }}
         {{- if $isMeta }}
         - { name: config, configMap: { name: {{ $name }} } }
         {{- end }}
-        {{- if ne $tls "off" }}
+        {{- if include "minfs.generates" $ }}
+        {{- include "minfs.issuerVolumes" $c | nindent 8 }}
+        {{- else if $hasOwnSecrets }}
         - { name: security, emptyDir: { medium: Memory } }
         - name: secrets
           projected:
