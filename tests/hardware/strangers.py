@@ -172,6 +172,7 @@ def test_a_restored_or_recovered_cluster_serves_no_stranger():
     friend, stranger = machines()
     configure(HOST)
     servers = serve(HOST, f"--trusted-networks {TRUSTED}")
+    os.mkdir("backups")
     run("minfs backup create backups")
     for step in ["restore --config config.yaml --node-id m1 --keep-dataservers backups", "recover"]:
         for server in servers:

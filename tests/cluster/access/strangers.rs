@@ -16,7 +16,7 @@ use crate::support::minfs::{got, put};
 use crate::support::process::TRUSTED_NETWORKS;
 use crate::support::skip::root_or_skip;
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn every_call_of_another_account_is_refused() {
     if !root_or_skip() {
         return;
