@@ -47,12 +47,12 @@ use minfs_state::background;
 
 mod actors;
 mod core;
-pub(crate) mod deleted_keys;
 mod encryption;
 mod former_keys;
 mod new_site;
 pub mod recover;
 pub mod restore;
+pub(crate) mod revocations;
 
 use self::actors::{Actors, max_waiting};
 use self::core::{Core, Listeners, listen, lock_data_dir};

@@ -104,7 +104,7 @@ pub enum Command {
         /// Allow restoring the backup of an encrypted site onto a server without encryption at rest
         #[arg(long)]
         without_encryption: bool,
-        /// Also restore the keys that were deleted after the backup, according to newer backups or steps in its location
+        /// Also restore the keys, users and rights that were removed after the backup, according to newer backups or steps in its location
         #[arg(long)]
         with_deleted_keys: bool,
         /// The backup location (a directory or s3://bucket/path), to restore its newest backup. Append /NAME to choose

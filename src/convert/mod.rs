@@ -85,7 +85,7 @@ impl Conversion {
     pub async fn run(self) -> io::Result<ClusterId> {
         let newest = &self.old[0];
         let state = newest.state()?;
-        let write = async |storage: &mut Storage| export::write(state, newest.last, own_ms(), storage);
+        let write = async |storage: &mut Storage, _| export::write(state, newest.last, own_ms(), storage);
         self.node.begin(newest.cluster, write).await
     }
 }

@@ -305,6 +305,7 @@ fn start_surveyor(
     let peers = core.peers.clone();
     let neighbours = SurveyorNeighbours {
         is_standalone: core.is_standalone,
+        followers_file: Some(core.settings.data_dir.join("raft/followers")),
         state: core.reader.clone(),
         reports: data_servers.clone().recipient(),
         status: raft_node.clone().recipient(),
@@ -415,6 +416,8 @@ fn gateway_settings(core: &Core) -> GatewaySettings {
         block_size: config.scheduler.block_size,
         member_since_ms: core.identity.written_ms().unwrap_or_else(|| core.clock.unix_ms()),
         history_keep: config.history.keep,
+        min_write_replicas: config.cluster.min_write_replicas,
+        starting_time: std::time::Duration::from_secs(10),
         port_beside: core.is_standalone.then_some(addresses::data_port_beside),
         security: core.security.clone(),
     }

@@ -8,16 +8,15 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
-use minfs_backup::Hold;
 use minfs_backup::records::Records;
+use minfs_backup::{Hold, Manifest};
 use minfs_daemon::disk::durable;
 use minfs_security::Secrets;
 
-use super::deleted_keys::DeletedKeys;
+use super::revocations::{Point, Revocations};
 use crate::actors::gateway::owner_of;
-use crate::domain::access::indexes::remove_key;
 use crate::domain::history::thinning::drop_lost_versions;
-use crate::domain::state::{DataServer, ServerMode, ServerStatus, Stamp};
+use crate::domain::state::{DataServer, Index, ServerMode, ServerStatus, Stamp};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::raft::clock::own_ms;
 use crate::storage::tables::{StateTxn, with_replication};
@@ -127,14 +126,24 @@ pub(super) fn end_rule_of_encryption(storage: &mut Storage) -> io::Result<bool> 
     Ok(was_required)
 }
 
-/// Removes the keys that were deleted after the backup.
-pub(super) fn remove_keys(storage: &mut Storage, deleted: &DeletedKeys) -> Result<(), StorageError> {
+/// Records that the new `epoch` of the cluster begins with the state of `backup`.
+pub(super) fn record_origin(
+    storage: &mut Storage,
+    epoch: &str,
+    backup: &Manifest,
+) -> Result<(), StorageError> {
     edit(storage, |txn| {
-        deleted
-            .keys
-            .iter()
-            .try_for_each(|key| remove_key(txn, &key.user, &key.id))
+        let origin = Point::of(backup, &txn.users()?);
+        txn.set_indexed(Index::Origin, epoch, Some(&origin.to_string()))
     })
+}
+
+/// Removes the keys, users and rights that were taken away after the backup.
+pub(super) fn repeat_revocations(
+    storage: &mut Storage,
+    revocations: &Revocations,
+) -> Result<(), StorageError> {
+    edit(storage, |txn| revocations.repeat(txn, own_ms()))
 }
 
 /// Makes the users' access keys usable at the new site. `former` is the backup's `secrets.key`. If the directory

@@ -47,7 +47,7 @@ use crate::domain::state::Counters;
 use crate::domain::tables::ReadTables;
 use crate::encoding::decode_batch;
 use crate::raft::clock::own_ms;
-use crate::raft::epoch::begin_epoch;
+use crate::raft::epoch::{begin_epoch, name_epoch};
 use crate::raft::identity::{ClusterId, Identity};
 use crate::raft::log_dir;
 use crate::raft::log_store::{LogLimits, LogStore};
@@ -204,7 +204,8 @@ impl Remains {
     /// Fails on a disk error. To try again, call [`Remains::open`] first.
     pub async fn recover(mut self) -> io::Result<ClusterId> {
         let members = std::mem::take(&mut self.members);
-        let cluster = begin_epoch(
+        let cluster = name_epoch(&self.identity, own_ms())?;
+        begin_epoch(
             &self.identity,
             &mut self.log,
             self.applied,

@@ -8,7 +8,8 @@
 //!    MetaServer with data still answers, or if encrypted data would become plaintext. The operator then confirms.
 //! 2. [`Restoration::run`] loads the records into a new database in the subdirectory `restoring`, and `new_site` adapts
 //!    them. If the backup includes content, the old DataServers are by default marked as lost, and files get the new
-//!    default replication factor. Keys that newer backups know as deleted are removed (`deleted_keys`).
+//!    default replication factor. Keys, users and rights that newer backups know as revoked are
+//!    removed (`revocations`).
 //! 3. It builds a Raft snapshot, which verifies the loaded state, and begins a new epoch ([`crate::raft::epoch`]) with
 //!    this node as the only voter. In a new epoch, block and inode numbers jump far ahead, and old members are refused.
 //! 4. It moves the finished data into place. Other MetaServers then join with empty directories.
@@ -45,8 +46,8 @@ use minfs_daemon::disk::durable::{self, DirectoryLock};
 use minfs_daemon::disk::free_space::FreeSpace;
 use minfs_security::{Role, Tls};
 
-use super::deleted_keys::DeletedKeys;
 use super::new_site;
+use super::revocations::Revocations;
 use crate::actors::raft_node::peers::{PeerError, find_at};
 use crate::config::{Config, FormerSettings, NodeSettings, Peer};
 use crate::domain::state::Counters;
@@ -54,7 +55,7 @@ use crate::domain::tables::ReadTables;
 use crate::encoding::OtherFormat;
 use crate::raft::clock::own_ms;
 use crate::raft::convert::FromProto;
-use crate::raft::epoch::begin_epoch;
+use crate::raft::epoch::{begin_epoch, name_epoch};
 use crate::raft::identity::{
     ClusterId, Identity, close_data_directory, random_incarnation, refuse_first_server,
 };
@@ -81,7 +82,7 @@ pub struct Restoration {
     cluster: ClusterId,
     /// Whether the DataServers that the backup lists are treated as lost.
     is_new_site: bool,
-    deleted_keys: DeletedKeys,
+    revocations: Revocations,
 }
 
 /// How a backup is restored.
@@ -210,9 +211,9 @@ impl Restoration {
                 .map_or(PLAIN_DISK, |_| (AskedEncryption::Rule, &why));
             check_encryption(&place, &chosen.manifest, refused).await?;
         }
-        let mut restoration = Restoration::of(settings, place, chosen.manifest, DeletedKeys::default())?;
+        let mut restoration = Restoration::of(settings, place, chosen.manifest, Revocations::default())?;
         if !options.with_deleted_keys {
-            restoration.deleted_keys = DeletedKeys::since(&restoration.place, &restoration.manifest).await?;
+            restoration.revocations = Revocations::since(&restoration.place, &restoration.manifest).await?;
         }
         restoration.standing = standing;
         restoration.is_new_site &= !options.keeps_data_servers;
@@ -239,7 +240,7 @@ impl Restoration {
         settings: NodeSettings,
         place: BackupLocation,
         manifest: Manifest,
-        deleted_keys: DeletedKeys,
+        revocations: Revocations,
     ) -> io::Result<Restoration> {
         check_readable(&place, &manifest)?;
         let name = &manifest.name;
@@ -265,7 +266,7 @@ impl Restoration {
             place,
             manifest,
             standing: String::new(),
-            deleted_keys,
+            revocations,
             cluster,
         })
     }
@@ -305,13 +306,14 @@ impl Restoration {
         let secret = self.place.secret_of(&self.manifest)?;
         let security = settings.security().dir;
         let lacks_encryption = settings.lacks_encryption();
-        let fill = async |storage: &mut Storage| {
+        let fill = async |storage: &mut Storage, epoch: ClusterId| {
             let put = |records: Records| {
                 new_site::put_records(storage, &records, replication).map_err(io::Error::from)
             };
             self.place.read(&self.manifest, put).await?;
             new_site::renew_history(storage)?;
-            new_site::remove_keys(storage, &self.deleted_keys)?;
+            new_site::record_origin(storage, &epoch.to_string(), &self.manifest)?;
+            new_site::repeat_revocations(storage, &self.revocations)?;
             if self.manifest.content.is_some() {
                 new_site::leave_behind(storage, self.is_new_site)?;
             }
@@ -364,11 +366,11 @@ impl FirstNode {
     }
 
     /// Builds the data directory from the state that `fill` writes, and begins a new epoch of `cluster`. Returns the
-    /// cluster's new id. If building fails, the directory is left empty.
+    /// cluster's new id, which `fill` gets, too. If building fails, the directory is left empty.
     pub async fn begin(
         self,
         cluster: ClusterId,
-        fill: impl AsyncFnOnce(&mut Storage) -> io::Result<()>,
+        fill: impl AsyncFnOnce(&mut Storage, ClusterId) -> io::Result<()>,
     ) -> io::Result<ClusterId> {
         let work = self.settings.data_dir.join(WORK);
         close_data_directory(&self.settings.data_dir);
@@ -390,18 +392,21 @@ impl FirstNode {
         &self,
         work: &Path,
         cluster: ClusterId,
-        fill: impl AsyncFnOnce(&mut Storage) -> io::Result<()>,
+        fill: impl AsyncFnOnce(&mut Storage, ClusterId) -> io::Result<()>,
     ) -> io::Result<ClusterId> {
         if work.exists() {
             fs::remove_dir_all(work)?;
         }
         durable::create_dir_all(work)?;
         let identity = Identity::open(work, &self.settings.name)?;
+        identity.claim(cluster)?;
+        let epoch = name_epoch(&identity, own_ms())?;
+        let fill = async |storage: &mut Storage| fill(storage, epoch).await;
         let (applied, counters) = self.make_state(work, fill).await?;
         let mut log = LogStore::open(&log_dir(work), LogLimits::default())?;
-        identity.claim(cluster)?;
         let members = self.members(identity.incarnation());
-        begin_epoch(&identity, &mut log, applied, &counters, members, own_ms()).await
+        begin_epoch(&identity, &mut log, applied, &counters, members, own_ms()).await?;
+        Ok(epoch)
     }
 
     /// Creates the state with `fill`, and takes a Raft snapshot of it. Returns the id of the last applied log entry,
@@ -482,7 +487,7 @@ impl fmt::Display for Restoration {
         writeln!(
             f,
             "It has {files} files, directories and links as they were at {time} (log entry {log_index}).\n{}\n{}\n",
-            self.standing, self.deleted_keys
+            self.standing, self.revocations
         )?;
         if let Some(note) = settings_note(place, &self.manifest, &self.node.settings.config) {
             writeln!(f, "{note}\n")?;

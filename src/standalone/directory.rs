@@ -238,7 +238,10 @@ impl Directory {
             return Ok(false);
         }
         let config = self.read(CONFIG)?;
-        let has_old_config = config.starts_with(STANDALONE_TITLE) && !config.contains(CONFIG_DIR);
+        // An operator may have removed the title. The generated name of the peer and the log file remain.
+        let is_generated = config.starts_with(STANDALONE_TITLE)
+            || config.contains("{ id: \"meta-") && config.contains(&format!("/{LOG}"));
+        let has_old_config = is_generated && !config.contains(CONFIG_DIR);
         Ok(has_old_config && (self.has(SECRET)? || self.has(CREDENTIALS)?))
     }
 
@@ -515,6 +518,8 @@ mod tests {
         let config = generated_config("/srv/minfs");
         assert!(lacks_metadata(&[(CONFIG, &config), (SECRET, "secret")]));
         assert!(lacks_metadata(&[(CONFIG, &config), (CREDENTIALS, "key")]));
+        let untitled = "raft: { peers: [{ id: \"meta-9090\" }] }\nlogging: { file: /srv/minfs/minfs.log }\n";
+        assert!(lacks_metadata(&[(CONFIG, untitled), (SECRET, "secret")]));
         assert!(!lacks_metadata(&[
             (CONFIG, &config),
             (SECRET, "secret"),

@@ -14,7 +14,7 @@ use minfs_client::Client;
 use minfs_daemon::monitoring;
 use minfs_daemon::observability::record::Recorder;
 use minfs_daemon::settings::addresses;
-use minfs_proto::admin::Condition;
+use minfs_proto::admin::{Condition, Gateway};
 use minfs_s3::ClusterKeys;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -103,7 +103,28 @@ impl<'a> Frontends<'a> {
         started.map_err(|error| format!("{error} (--apply)"))?;
         let sign_on = startup.sign_on.clone();
         let problems = startup.problems.clone();
+        let https = startup.https.clone();
+        let s3_url = s3.url(scheme, host, &https)?;
+        let certified_host = s3.certified_host(&https).filter(|_| host.is_none());
+        if let Some(name) = certified_host
+            .as_ref()
+            .filter(|name| s3_address.ip().is_loopback() && **name != s3_address.ip().to_string())
+        {
+            say(&format!(
+                "the certificate is for {name}, but S3 listens only on this machine: let that name resolve to {}, or pass --s3 :{}",
+                s3_address.ip(),
+                s3_address.port()
+            ));
+        }
+        let monitoring = monitoring::listen(monitoring_port, s3_address).await?;
+        let monitored_at = monitoring.as_ref().map(ports::local_address).transpose()?;
+        let reported = Gateway {
+            url: public_url.clone().unwrap_or_else(|| s3_url.clone()),
+            monitoring: monitored_at.map(|it| it.to_string()).unwrap_or_default(),
+            webhooks: startup.webhooks.described(),
+        };
         let condition = || Condition {
+            gateways: vec![reported.clone()],
             problems: problems.all(),
             entrance: entrance.clone(),
             ..(backend.condition)()
@@ -118,7 +139,7 @@ impl<'a> Frontends<'a> {
         let (stop, stopped) = oneshot::channel::<()>();
         let stopped = stopped.map(drop).shared();
         let extras = minfs_s3::Extras {
-            monitoring: monitoring::listen(monitoring_port, s3_address).await?,
+            monitoring,
             trusted_proxies: arguments.proxies.trusted_proxy.clone(),
             allows_sse_c: arguments.proxies.allow_sse_c,
             sign_on: sign_on.clone(),
@@ -131,15 +152,18 @@ impl<'a> Frontends<'a> {
             .as_deref()
             .map(|typed| arguments.on_network(typed));
         let console = ports::listen_for_console(console.as_deref(), s3_address).await?;
-        let console_url = console.as_ref().map(|port| port.url(scheme, host)).transpose()?;
+        let console_url = console
+            .as_ref()
+            .map(|port| port.url(scheme, host, &https))
+            .transpose()?;
         let mut of_console = minfs_console::Settings::default();
         (of_console.sign_on, of_console.record) = (sign_on, record.clone());
         of_console.s3_port = s3_address.port();
-        let s3_url = s3.url(scheme, host)?;
         of_console.s3_endpoint = public_url.or(match host {
             // If S3 listens on all interfaces, the console uses the host name that the browser connected to.
             _ if s3_address.ip().is_unspecified() => None,
             Some(_) => Some(s3_url.clone()),
+            None if certified_host.is_some() => Some(s3_url.clone()),
             None => Some(format!("{scheme}://{s3_address}")),
         });
         let start = |port| {

@@ -4,6 +4,7 @@
 //! listens on the same port of the other address, so a printed `localhost` address always reaches this process.
 
 use std::convert::Infallible;
+use std::fs;
 use std::future::ready;
 use std::io::{self, ErrorKind};
 use std::net::{self, IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -15,6 +16,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use minfs_daemon::host::listener;
 use minfs_daemon::settings::addresses::{self, parse_listen};
 use minfs_proto::transport::address::HostPort;
+use minfs_security::Https;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 use tokio::time::timeout;
 use tonic::Status;
@@ -96,15 +98,48 @@ pub(super) struct HttpPort {
 }
 
 impl HttpPort {
-    /// Returns the URL of this port. The URL uses `host` if one is given and the port is reachable from other machines,
-    /// and the local address otherwise.
-    pub fn url(&self, scheme: &str, host: Option<&str>) -> io::Result<String> {
+    /// Returns the URL of this port. With `--network`, it has that option's `host` if other machines reach the port.
+    /// Otherwise it has the local address, unless that would fail the check of the certificate in `https`.
+    pub fn url(&self, scheme: &str, host: Option<&str>, https: &Https) -> io::Result<String> {
         let address = self.listener.local_addr()?;
-        Ok(match host.filter(|_| !address.ip().is_loopback()) {
+        let host = match host {
+            Some(host) => (!address.ip().is_loopback()).then(|| host.to_owned()),
+            None => self.certified_host(https),
+        };
+        Ok(match host {
             Some(host) => format!("{scheme}://{host}:{}", address.port()),
             None => format!("{scheme}://{}", self.local),
         })
     }
+
+    /// Returns a host of the certificate of `--https-cert`, unless that certificate is for the local address, too.
+    pub fn certified_host(&self, https: &Https) -> Option<String> {
+        let hosts = https.public.as_ref()?.hosts();
+        let local = HostPort::split(&self.local)?.host;
+        if hosts.iter().any(|host| host == local) {
+            return None;
+        }
+        let own = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+        let exact = hosts.iter().find(|host| !host.starts_with('*')).cloned();
+        // A wildcard stands for any name. This machine's name is the most likely one.
+        let own_label = own.trim().split('.').next()?;
+        let host = exact.or_else(|| Some(hosts.first()?.replacen('*', own_label, 1)))?;
+        Some(if host.contains(':') {
+            format!("[{host}]")
+        } else {
+            host
+        })
+    }
+}
+
+/// Returns the address at which programs on this machine reach `listener`.
+pub(super) fn local_address(listener: &TcpListener) -> io::Result<SocketAddr> {
+    let mut reached = listener.local_addr()?;
+    if reached.ip().is_unspecified() {
+        // Use 127.0.0.1: a listener on `::` accepts IPv4 too, and a container may have no `::1`.
+        reached.set_ip(LOCALHOST[0]);
+    }
+    Ok(reached)
 }
 
 /// Binds an HTTP port at `address`. `option` is the name of the command-line option, for error messages.
@@ -132,11 +167,7 @@ pub(super) async fn listen_for_console(option: Option<&str>, s3: SocketAddr) -> 
 }
 
 async fn http_port(listener: TcpListener) -> Result<HttpPort> {
-    let mut reached = listener.local_addr()?;
-    if reached.ip().is_unspecified() {
-        // Use 127.0.0.1: a listener on `::` accepts IPv4 too, and a container may have no `::1`.
-        reached.set_ip(LOCALHOST[0]);
-    }
+    let reached = local_address(&listener)?;
     let mut local = reached.to_string();
     let mut reserved = None;
     let named = lookup_host(("localhost", reached.port())).await;

@@ -21,8 +21,8 @@ use super::directory::{Directory, Inherited, RESTORING, SECRET, SECRET_BYTES};
 use super::{Result, say};
 use crate::catalog;
 use crate::config::NodeSettings;
-use crate::node::deleted_keys::DeletedKeys;
 use crate::node::restore::{PLAIN_DISK, Restoration, check_encryption, former_settings, settings_note};
+use crate::node::revocations::Revocations;
 use crate::space::mebibytes;
 
 /// The maximum number of affected files that are listed for each damaged bundle of the backup.
@@ -35,7 +35,7 @@ const LONG: u64 = 1 << 30;
 pub(super) struct Restore {
     place: BackupLocation,
     manifest: Manifest,
-    deleted_keys: DeletedKeys,
+    revocations: Revocations,
 }
 
 fn open(arguments: &ServerArguments, from: &str) -> Result<(BackupLocation, Option<String>)> {
@@ -86,7 +86,7 @@ impl Restore {
             }
             return Ok(secret);
         };
-        let secret = fs::read(file).map_err(|error| durable::with_path(file, &error))?;
+        let secret = minfs_input::small_file::read(file).map_err(|error| durable::with_path(file, &error))?;
         if secret.len() != SECRET_BYTES {
             return Err(format!(
                 "{} is no secrets.key: it has {} bytes, and not {SECRET_BYTES}",
@@ -145,10 +145,10 @@ impl Restore {
         }
         place.check_key(&manifest)?;
         // A restore that has begun has its metadata already.
-        let deleted_keys = if arguments.with_deleted_keys || begun.is_some() {
-            DeletedKeys::default()
+        let revocations = if arguments.with_deleted_keys || begun.is_some() {
+            Revocations::default()
         } else {
-            DeletedKeys::since(&place, &manifest).await?
+            Revocations::since(&place, &manifest).await?
         };
         durable::replace_file(&marker, format!("{place}/{}\n", manifest.name).as_bytes())?;
         let Manifest {
@@ -159,12 +159,12 @@ impl Restore {
             "restoring {name}: {files} files, directories and links as they were at {time}. {standing}"
         ));
         if begun.is_none() {
-            say(&deleted_keys.to_string());
+            say(&revocations.to_string());
         }
         Ok(Some(Restore {
             place,
             manifest,
-            deleted_keys,
+            revocations,
         }))
     }
 
@@ -178,7 +178,7 @@ impl Restore {
                 settings.clone(),
                 self.place.clone(),
                 self.manifest.clone(),
-                self.deleted_keys.clone(),
+                self.revocations.clone(),
             )?
             .run()
             .await?;

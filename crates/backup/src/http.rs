@@ -78,7 +78,7 @@ impl Connector {
             });
         };
         let problem = |what: &dyn std::fmt::Display| format!("{path} (AWS_CA_BUNDLE): {what}");
-        let text = std::fs::read(path).map_err(|error| problem(&error))?;
+        let text = minfs_input::small_file::read(path).map_err(|error| problem(&error))?;
         let certificates =
             Certificate::from_pem_bundle(&text).map_err(|error| problem(&with_causes(&error)))?;
         if certificates.is_empty() {

@@ -1,5 +1,5 @@
-//! Finds the backups and steps that tell what happened after an older backup, so that its restore can leave out the keys
-//! that were deleted since.
+//! Finds the backups and steps that tell what happened after an older backup, so that its restore can leave out the keys,
+//! users and rights that were taken away since.
 //!
 //! A location can hold several epochs of a cluster, and each of them goes on from another backup. What a newer state
 //! lacks was deleted only if its epoch once had it. So each epoch is compared with its own beginning.
@@ -14,7 +14,7 @@ use crate::{BackupLocation, Error, Manifest, Result};
 /// What one epoch has stored after a given backup.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Sequel {
-    /// States that the epoch has started from or passed through.
+    /// States that the epoch has passed through, and the one that it has probably started from.
     pub before: Vec<Manifest>,
     /// The epoch's states that are newer than the given backup, the newest first.
     pub after: Vec<Manifest>,
@@ -49,8 +49,9 @@ fn sequels(restored: &Manifest, states: &[Manifest]) -> Vec<Sequel> {
         } else if let Some(&last) = earlier.first() {
             vec![last]
         } else if is_later_epoch(epoch, &restored.cluster) {
-            // No backup records where its epoch began. But a restore continues the log, so the epoch began at a lower log
-            // index. Assume the newest such state: that rather leaves out a key than brings a deleted one back.
+            // This guess is for an epoch that has not recorded its origin. A restore or recovery continues the log, so the
+            // epoch began at a lower log index. Assume the newest such state: that rather leaves out a key than brings a
+            // deleted one back.
             let older = states.iter().filter(|state| is_newer(restored, state));
             let origins = older
                 .chain([restored])

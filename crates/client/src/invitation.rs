@@ -15,7 +15,6 @@ use minfs_proto::transport::address::HostPort;
 use minfs_security::Mode;
 use prost::Message;
 
-use crate::view::Statuses;
 use crate::{Client, Error, Result};
 
 /// How the text of an invitation begins.
@@ -77,7 +76,7 @@ impl Client {
     /// [`Error::Denied`] if no MetaServer returns its status.
     pub fn entrance(&self) -> BoxFuture<'_, Result<Entrance>> {
         Box::pin(async move {
-            let statuses = Statuses::of_members(self, None).await;
+            let statuses = self.started_members().await?;
             let tls = &self.options().tls;
             // Trust reported connection details only from a standalone server. In a cluster, any DataServer could
             // report false addresses, and so direct people to another site.
@@ -93,7 +92,7 @@ impl Client {
                     // No server answered. Ask one again to get an error that explains why.
                     self.node_status(first, self.timeout()).await?;
                 }
-                let why = "other machines cannot connect to this site with TLS: start `minfs server` with --network and wait until it is ready, or secure the cluster";
+                let why = "other machines cannot connect to this site with TLS: start `minfs server` with --network, or secure the cluster";
                 return Err(Error::FailedPrecondition(why.to_owned()));
             };
             let read = |name| match minfs_input::text_file::read(&dir.join(name)) {

@@ -100,6 +100,10 @@ impl From<TransferError> for Failure {
     fn from(error: TransferError) -> Self {
         let (status, advice) = match error {
             TransferError::Meta(error) => return error.into(),
+            TransferError::DataServers(_) if error.is_loss() => (
+                StatusCode::BAD_GATEWAY,
+                "Run minfs fsck. If it reports missing data, run minfs backup repair.",
+            ),
             TransferError::DataServers(_) => (
                 StatusCode::SERVICE_UNAVAILABLE,
                 advice_for(Some(Reason::TooFewDataServers)),

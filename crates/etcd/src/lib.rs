@@ -7,7 +7,6 @@
 //! down, so a session would not survive the failure of one etcd server. After an error, the caller connects to the next
 //! endpoint.
 
-use std::fs;
 use std::io;
 use std::path::Path;
 use std::time::Duration;
@@ -18,7 +17,7 @@ use etcd_client::{
 };
 
 use minfs_input::pem::{self, Block, PemKind};
-use minfs_input::text_file;
+use minfs_input::{small_file, text_file};
 
 /// The prefix of the MetaServers' keys, which is followed by the node's name. Clients rely on this value, so it must
 /// not change.
@@ -87,7 +86,7 @@ fn read_file(
         return Ok(None);
     };
     let invalid = |why| io::Error::new(io::ErrorKind::InvalidData, why);
-    match fs::read(&path).and_then(|file| parse(&file).map_err(invalid)) {
+    match small_file::read(&path).and_then(|file| parse(&file).map_err(invalid)) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(io::Error::new(

@@ -1,21 +1,22 @@
 //! Reads small text files, such as certificates, keys, tokens and passwords, in the encodings and line endings that
 //! common editors and shells produce.
 
-use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use encoding_rs::UTF_8;
 
+use crate::small_file;
+
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
-/// Reads a file with [`decode`].
+/// Reads a [small file](small_file) with [`decode`].
 ///
 /// # Errors
 /// Returns the I/O error, or `InvalidData` if the file is not text. The message includes neither the path nor any
 /// content.
 pub fn read(path: &Path) -> io::Result<String> {
-    decode(&fs::read(path)?).map_err(|why| io::Error::new(ErrorKind::InvalidData, why))
+    decode(&small_file::read(path)?).map_err(|why| io::Error::new(ErrorKind::InvalidData, why))
 }
 
 /// Decodes UTF-8, or UTF-16 with a byte order mark. Converts line endings to `\n`, and removes all byte order marks,

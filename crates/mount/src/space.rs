@@ -46,7 +46,7 @@ impl Fs {
         }
         let _ = self.leases.drained().await;
         let client = self.client(Moment::PRESENT);
-        let servers = patiently(|| client.sized_data_servers()).await?;
+        let servers = patiently(|| client.cluster_info()).await?.data_server;
         let replicas = self
             .sessions
             .current()

@@ -31,7 +31,19 @@ use super::types::{
 /// clock shows the same time.
 const EPOCH_SPREAD: u64 = 1_000_000;
 
-/// Makes the node `identity` the only voter of its cluster, in a new epoch. Returns the new cluster id.
+/// Gives the cluster of the node `identity` the id of a new epoch, and returns it. Call [`begin_epoch`] afterwards.
+///
+/// # Errors
+/// Fails if the disk cannot be written.
+pub fn name_epoch(identity: &Identity, now_ms: i64) -> io::Result<ClusterId> {
+    let now_us = u64::try_from(now_ms).unwrap_or(0).saturating_mul(1000);
+    identity.begin_epoch(
+        now_us.max(FIRST_UNIQUE_EPOCH),
+        rand::random_range(0..EPOCH_SPREAD),
+    )
+}
+
+/// Makes the node `identity` the only voter of its cluster, in the epoch that [`name_epoch`] has named.
 ///
 /// `applied` is the last log entry that the node's state has applied. If the log lacks that entry, a flushed snapshot
 /// must cover it. `counters` comes from the same state, `members` lists the previous members, and `now_ms` is the
@@ -47,14 +59,9 @@ pub async fn begin_epoch(
     counters: &Counters,
     mut members: BTreeMap<NodeId, Node>,
     now_ms: i64,
-) -> io::Result<ClusterId> {
+) -> io::Result<()> {
     let skip = epoch::skip(counters, rand::random())
         .ok_or_else(|| io::Error::other("there are no block and inode numbers left for another epoch"))?;
-    let now_us = u64::try_from(now_ms).unwrap_or(0).saturating_mul(1000);
-    let cluster = identity.begin_epoch(
-        now_us.max(FIRST_UNIQUE_EPOCH),
-        rand::random_range(0..EPOCH_SPREAD),
-    )?;
     let LogState { last_log_id, .. } = log.get_log_state().await?;
     if let Some(applied) = applied.filter(|applied| Some(*applied) > last_log_id) {
         log.purge(applied).await?;
@@ -85,6 +92,5 @@ pub async fn begin_epoch(
     let (flushed, written) = TypeConfig::oneshot();
     log.append(entries.collect::<Vec<_>>(), IOFlushed::signal(flushed))
         .await?;
-    written.await.map_err(io::Error::other)??;
-    Ok(cluster)
+    written.await.map_err(io::Error::other)?
 }

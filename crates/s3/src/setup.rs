@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use minfs_client::proto::admin::Webhook;
 use minfs_client::proto::objects::object_keys::{LIFECYCLE, NOTIFICATION};
 use minfs_client::proto::v1::BucketLock;
 use minfs_client::{AttributeChange, Node, Operation};
@@ -11,7 +12,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 pub use crate::events::rules::Rule as Notification;
-use crate::events::{rules, targets::Webhooks};
+use crate::events::{rules, targets::is_listed};
 use crate::policy::access::AccessDocument;
 use crate::policy::actions::Action;
 use crate::policy::document::Policy;
@@ -71,7 +72,7 @@ pub struct Present<'a> {
     /// Returns whether a user with the given name will exist once the file has been applied.
     pub is_user: &'a (dyn Fn(&str) -> bool + Sync),
     /// The configured webhooks. If `None`, they are unknown, and the targets of notification rules are not checked.
-    pub webhooks: Option<&'a Webhooks>,
+    pub webhooks: Option<&'a [Webhook]>,
     /// The stamp of the cluster's latest change.
     pub now: u64,
 }
@@ -331,10 +332,9 @@ impl Present<'_> {
     fn notifications(&self, wanted: Option<&Vec<Notification>>) -> Result<Option<Step>, String> {
         let mut new = wanted.cloned().unwrap_or_default();
         for rule in &mut new {
-            if self
-                .webhooks
-                .is_some_and(|all| !all.allow(rule.target_name(), self.name()))
-            {
+            let takes_it =
+                |it: &Webhook| it.name == rule.target_name() && is_listed(self.name(), &it.buckets);
+            if self.webhooks.is_some_and(|all| !all.iter().any(takes_it)) {
                 return Err(format!(
                     "there is no webhook {:?} for this bucket (--webhooks)",
                     rule.target

@@ -64,7 +64,7 @@ impl Secrets {
     /// Fails if the file cannot be read, or has the wrong length.
     pub fn open(dir: &Path) -> Result<Option<Secrets>, SecretsError> {
         let path = dir.join(Secrets::FILE);
-        let key = match fs::read(&path) {
+        let key = match minfs_input::small_file::read(&path) {
             Ok(key) => key,
             Err(source) if source.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(source) => return Err(SecretsError::File { path, source }),

@@ -181,11 +181,10 @@ fn scheme_from_proto(number: u32) -> Result<Option<Scheme>, DecodeError> {
 
 /// Encodes the cluster's erasure coding setting. `None` becomes an empty message.
 pub fn erasure_to_proto(erasure: Option<Erasure>) -> pb::Erasure {
-    erasure.map_or_else(pb::Erasure::default, |Erasure { scheme, replication }| {
-        pb::Erasure {
-            scheme: scheme.number(),
-            replication,
-        }
+    erasure.map_or_else(pb::Erasure::default, |erasure| pb::Erasure {
+        scheme: erasure.scheme.number(),
+        replication: erasure.replication,
+        later_factors: erasure.later_factors,
     })
 }
 
@@ -193,10 +192,12 @@ pub fn erasure_to_proto(erasure: Option<Erasure>) -> pb::Erasure {
 ///
 /// # Errors
 /// The scheme is unknown.
-pub fn erasure_from_proto(
-    pb::Erasure { scheme, replication }: pb::Erasure,
-) -> Result<Option<Erasure>, DecodeError> {
-    Ok(scheme_from_proto(scheme)?.map(|scheme| Erasure { scheme, replication }))
+pub fn erasure_from_proto(erasure: pb::Erasure) -> Result<Option<Erasure>, DecodeError> {
+    Ok(scheme_from_proto(erasure.scheme)?.map(|scheme| Erasure {
+        scheme,
+        replication: erasure.replication,
+        later_factors: erasure.later_factors,
+    }))
 }
 
 /// Encodes [`DataServer::own_from`](crate::domain::state::DataServer::own_from) as a block number. `None` becomes

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use minfs_daemon::connections::{Encoded, FairBudget, Share, UNCOUNTED};
 use minfs_daemon::host::usable_memory::budget;
@@ -10,7 +10,9 @@ use minfs_daemon::observability::logging::LogThrottle;
 use minfs_raft::clock::Clock;
 use minfs_raft::types::Node;
 use minfs_security::{Guesses, Secrets};
-use minfs_state::domain::command::{Op, Outcome, Refusal};
+use minfs_state::domain::command::{ClientOp, Op, Outcome, Refusal};
+use minfs_state::domain::state::ServerStatus;
+use minfs_state::domain::tables::ReadTables;
 use minfs_state::storage::StateReader;
 use tokio::sync::watch;
 use tokio::time::timeout_at;
@@ -36,6 +38,19 @@ use crate::data_servers::messages::DataServerReports;
 /// The memory budget, in bytes, for all large answers that are being built or sent, and for large decoded requests. For
 /// scale, the block list of a 16 TiB file takes about 250 MiB.
 const MEMORY: usize = 512 << 20;
+
+/// How often a request that waits for DataServers looks for them.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+/// Returns whether `op` stores content. A mount's steps do not count, because the mount repeats them itself.
+fn needs_data_servers(op: &Op) -> bool {
+    let has_content = |op: &ClientOp| {
+        matches!(op, ClientOp::Allocate { size: 1.., .. } | ClientOp::Stage { .. })
+            || matches!(op, ClientOp::Put { content, .. } if !content.is_empty())
+            || matches!(op, ClientOp::Write(write) if write.inline_bytes() > 0)
+    };
+    !matches!(op, Op::Session(_)) && op.client_ops().iter().any(has_content)
+}
 
 /// The settings, actors and state that the gRPC services need to answer requests.
 pub(super) struct Backend {
@@ -119,6 +134,23 @@ impl Backend {
             self.settings.peers.clone()
         } else {
             members.iter().map(named).collect()
+        }
+    }
+
+    fn is_starting(&self) -> bool {
+        self.started.elapsed() < self.settings.starting_time
+    }
+
+    /// Waits until `needed` DataServers are registered as healthy, but only while this node has just started. A script
+    /// starts all servers together, and its next command must not be refused because the DataServers need a moment longer.
+    pub async fn await_data_servers(&self, call: &Call, needed: usize) {
+        let are_too_few = || {
+            let servers = self.scanner.state.read(|view| view.servers());
+            servers
+                .is_ok_and(|all| all.iter().filter(|it| it.status == ServerStatus::Healthy).count() < needed)
+        };
+        while self.is_starting() && are_too_few() && Instant::now() < call.deadline.for_leases() {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -212,6 +244,10 @@ impl Backend {
     /// Proposes a command, waits until it is applied, and writes its changes to the audit log.
     pub async fn propose(&self, call: &Call, op: impl Into<Op>) -> Result<Outcome, Failure> {
         let op = op.into();
+        if self.is_starting() && needs_data_servers(&op) {
+            let needed = self.settings.min_write_replicas as usize;
+            Box::pin(self.await_data_servers(call, needed)).await;
+        }
         let recorder = &self.settings.security.record;
         if !recorder.is_on() {
             return self.recaller.propose(call, &op).await;

@@ -339,6 +339,11 @@ impl Call {
         name.trim_end_matches("Request")
     }
 
+    /// Whether the client prefers a quick answer to a current one.
+    pub fn may_lag(&self) -> bool {
+        header(self.metadata.as_ref(), metadata::MAY_LAG).is_some()
+    }
+
     /// Whether the client asks for the blocks of a large file page by page.
     pub fn takes_pages(&self) -> bool {
         header(self.metadata.as_ref(), metadata::PAGED).is_some()

@@ -29,11 +29,13 @@ pub struct ConditionReported {
 }
 
 /// A follower (`minfs backup follow`) has reported how far behind its copy is.
-#[derive(Clone, Debug, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
 pub struct FollowerReported {
     /// The user who follows.
     pub user: String,
+    /// Tells apart the followers of one user. A follower of release 0.7.0 sends 0.
+    pub copy: u64,
     /// Whether the user has the right `backup`. Otherwise the user is an administrator.
     pub has_right: bool,
     /// The age of the copy, in milliseconds, or `None` if there is no copy yet.

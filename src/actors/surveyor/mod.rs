@@ -1,6 +1,6 @@
 //! The surveyor computes the cluster's fault tolerance: how many zones, hosts, disks and MetaServers it can lose. The
 //! gateway asks it for operators, and the monitoring asks it for metrics. Begin reading at the handler of
-//! `GetTolerance`. The actor also keeps the conditions and the followers that are reported to this node (`site`).
+//! `GetTolerance`. The actor also keeps the conditions (`site`) and the `followers` that are reported to this node.
 //!
 //! The answer requires a *survey*, which is a scan of all files, so the actor works only on request. If a survey takes
 //! longer than the caller waits, the previous survey is used. The other MetaServers are checked again for every
@@ -9,12 +9,14 @@
 //! Invariants: only one survey runs at a time. A survey is used only as long as the same DataServers are running, with
 //! the same addresses and zones.
 
+mod followers;
 pub mod messages;
 mod site;
 mod survey;
 #[cfg(test)]
 mod tests;
 
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -29,8 +31,9 @@ use minfs_state::storage::{StateReader, StorageError};
 use tokio::sync::watch;
 use tokio::time::timeout_at;
 
+use self::followers::Followers;
 use self::messages::{ConditionReported, FollowerReported, GetSiteReports, GetTolerance, SiteReports};
-use self::site::{Conditions, Followers};
+use self::site::Conditions;
 use self::survey::{Survey, layout_of, survey};
 use super::data_servers::messages::{DataServerReport, DataServerReports, GetDataServerReports};
 use super::raft_node::messages::{GetStatus, MemberStatus};
@@ -60,6 +63,8 @@ pub struct SurveyorNeighbours {
     pub backup: Box<dyn Fn() -> Backup>,
     /// Whether this MetaServer is a part of `minfs server`.
     pub is_standalone: bool,
+    /// The file that keeps the reports of the followers across a restart.
+    pub followers_file: Option<PathBuf>,
 }
 
 /// The actor that computes the cluster's fault tolerance on request.
@@ -77,12 +82,12 @@ impl SurveyorActor {
     /// Creates the actor. The first request starts the first survey.
     pub fn new(neighbours: SurveyorNeighbours) -> Self {
         SurveyorActor {
+            followers: Followers::open(neighbours.followers_file.clone(), crate::now()),
             neighbours: Rc::new(neighbours),
             last: watch::Sender::default(),
             is_running: false,
             awaited_until: None,
             conditions: Conditions::default(),
-            followers: Followers::default(),
         }
     }
 

@@ -9,7 +9,8 @@ use minfs_state::domain::upkeep::replica_map::ReplicaMap;
 use minfs_state::domain::upkeep::tolerance::Exposure;
 use minfs_state::storage::testing::{plan_of, snapshot_of};
 
-use super::site::{FORGOTTEN_AFTER, LASTS, RECENT};
+use super::followers::{FORGOTTEN_AFTER, RECENT};
+use super::site::LASTS;
 use super::survey::{Cursor, page};
 use super::*;
 use crate::raft_node::messages::NodeStatus;
@@ -66,6 +67,7 @@ async fn each_answer_is_about_the_servers_that_run_now() {
         status
     });
     let surveyor = SurveyorActor::new(SurveyorNeighbours {
+        followers_file: None,
         is_standalone: false,
         state: state.reader(),
         reports: registry.recipient(),
@@ -116,6 +118,7 @@ fn on_one_disk(state: &TestState) -> Addr<SurveyorActor> {
         status
     });
     SurveyorActor::new(SurveyorNeighbours {
+        followers_file: None,
         is_standalone: true,
         state: state.reader(),
         reports: registry.recipient(),
@@ -133,6 +136,7 @@ async fn site_reports(surveyor: &Addr<SurveyorActor>) -> SiteReports {
 fn follower(user: &str, has_right: bool) -> FollowerReported {
     FollowerReported {
         user: user.to_owned(),
+        copy: 1,
         has_right,
         behind_ms: Some(500),
         problem: String::new(),

@@ -10,7 +10,7 @@ use crate::single_server::standalone::{Standalone, turn};
 use crate::support::wait::eventually;
 
 /// Returns the paths of a data directory and of an empty backup location in `dir`.
-fn data_and_place(dir: &TempDir) -> (PathBuf, String) {
+pub(super) fn data_and_place(dir: &TempDir) -> (PathBuf, String) {
     let place = dir.path().join("place");
     fs::create_dir(&place).unwrap();
     (dir.path().join("data"), text(&place).to_owned())

@@ -2,13 +2,16 @@
 //!
 //! Begin with `everything`, which checks that a backup is complete. `places` tests backup locations, `damage` tests
 //! damaged clusters and damaged backups, and `drill` restores after the loss of a whole site.
-//! `defaults` tests what a user gets who gives no option.
+//! `defaults` tests what a user gets who gives no option. `revocations` tests who has access after a restore, and
+//! `second_site` tests what is known about a follower's copy.
 
 mod damage;
 mod defaults;
 mod drill;
 mod everything;
 mod places;
+mod revocations;
+mod second_site;
 
 use std::collections::BTreeMap;
 use std::fs;

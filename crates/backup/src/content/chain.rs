@@ -23,7 +23,7 @@ const AT_ONCE: usize = 16;
 #[derive(Debug, PartialEq, Eq)]
 pub struct Step {
     pub(crate) base: Manifest,
-    way: Vec<StepName>,
+    pub(super) way: Vec<StepName>,
 }
 
 /// The steps after a backup.

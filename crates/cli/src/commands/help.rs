@@ -60,7 +60,7 @@ Exit codes:
   1  a check has found a problem          7  outcome unknown: check first         143  terminated
   2  the command line is wrong            8  a local file or the output fails
   3  not found                            9  any other error of the server
-  4  already exists                       10 damaged: a checksum does not match
+  4  already exists                       10 content is damaged or lost
   5  another wrong request                11 not allowed";
 
 /// Print the script that completes commands and options in a shell

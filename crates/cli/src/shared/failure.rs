@@ -35,7 +35,7 @@ pub enum Exit {
     LocalIo = 8,
     /// A server reported an error that no other exit code covers.
     Server = 9,
-    /// The content of a file or backup is damaged, or `cluster --verify` found damaged metadata on a MetaServer.
+    /// The content of a file or backup is damaged or lost, or `cluster --verify` found damaged metadata on a MetaServer.
     Damaged = 10,
     /// The user lacks the necessary right, or could not be authenticated.
     Denied = 11,
@@ -77,6 +77,7 @@ pub enum Failure {
 impl From<TransferError> for Failure {
     fn from(error: TransferError) -> Self {
         match error {
+            lost if lost.is_loss() => Failure::Damaged(lost.to_string()),
             TransferError::Meta(error) => Failure::Client(error),
             TransferError::Local { path, source } => Failure::Local { path, source },
             TransferError::DataServers(message) | TransferError::Changed(message) => {

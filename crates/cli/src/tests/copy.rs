@@ -134,11 +134,7 @@ async fn a_file_that_fails_to_migrate_is_named_and_a_later_run_copies_it() {
     let content = old.data[0].blocks()[&block].clone();
     old.data.iter().for_each(|server| server.forget(block));
     let (exit, report) = migrate(&[]).await;
-    assert_eq!(
-        (exit, &report["files"]),
-        (Exit::Unavailable, &3.into()),
-        "{report}"
-    );
+    assert_eq!((exit, &report["files"]), (Exit::Damaged, &3.into()), "{report}");
     assert_eq!(report["failed"].as_array().unwrap().len(), 1);
     assert_eq!(report["failed"][0]["path"], "minfs:/a/f");
     assert!(!new.cluster.paths().contains(&"/a/f".to_string()));

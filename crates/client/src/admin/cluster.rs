@@ -45,7 +45,8 @@ impl Client {
         rpc::end_mount(self, EndMountRequest { id }).await.map(drop)
     }
 
-    /// The MetaServers and DataServers of the cluster.
+    /// The MetaServers and DataServers of the cluster. A new leader answers when it knows the sizes of the DataServers,
+    /// unless the client is [lagging](Client::lagging).
     ///
     /// # Errors
     /// Returns [`Error::Unavailable`] if no MetaServer answers in time.
@@ -360,20 +361,6 @@ impl Client {
     /// Returns [`Error::NotFound`] if the server is unknown.
     pub async fn check_stop(&self, request: CheckStopRequest) -> Result<CheckStopResponse> {
         rpc::check_stop(self, request).await
-    }
-
-    /// Returns the live DataServers. A new leader knows their sizes only after their next heartbeats, and programs would take
-    /// its zeros for a full disk. So this waits up to 5 s until it knows the size of at least one.
-    #[doc(hidden)]
-    pub async fn sized_data_servers(&self) -> Result<Vec<DataServerMsg>> {
-        let latest = Instant::now() + Duration::from_secs(5);
-        loop {
-            let all = self.cluster_info().await?.data_server;
-            if all.is_empty() || all.iter().any(|it| it.capacity > 0) || Instant::now() >= latest {
-                return Ok(all);
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
     }
 
     /// Asks `server` for the current list of MetaServers, in the background and at most once per [`MEMBERS_INTERVAL`].

@@ -73,11 +73,14 @@ impl TransferError {
         match self {
             TransferError::Meta(Error::Unavailable(_) | Error::OutcomeUnknown(_)) => true,
             TransferError::Meta(error) => error.reason() == Some(Reason::TooFewDataServers),
-            TransferError::DataServers(message) => {
-                !message.ends_with(NO_REPLICA) && !message.ends_with(NO_SHARDS)
-            }
+            TransferError::DataServers(_) => !self.is_loss(),
             TransferError::Local { .. } | TransferError::Changed(_) | TransferError::Damaged(_) => false,
         }
+    }
+
+    /// Returns whether the DataServers have answered that a block is missing or damaged everywhere.
+    pub fn is_loss(&self) -> bool {
+        matches!(self, TransferError::DataServers(why) if why.ends_with(NO_REPLICA) || why.ends_with(NO_SHARDS))
     }
 
     pub(super) fn local(path: &Path) -> impl FnOnce(io::Error) -> Self {

@@ -161,7 +161,7 @@ impl Nearest {
     }
 
     async fn find_neighbours(self: Arc<Self>) {
-        let info = self.client.cluster_info().await;
+        let info = self.client.lagging().cluster_info().await;
         let mut servers = info.map(|info| info.data_server).unwrap_or_default();
         servers.retain(|server| !server.zone.is_empty());
         let addresses: Vec<_> = servers

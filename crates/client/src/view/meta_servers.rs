@@ -129,7 +129,7 @@ impl Statuses {
             // The next request is redirected to the leader, whose host name may not be resolved yet.
             join_all(statuses.named().iter().map(|addr| client.await_dns(addr))).await;
             let brief = client.with_timeout(client.timeout().min(INFO_TIMEOUT));
-            let info = brief.cluster_info().await;
+            let info = brief.lagging().cluster_info().await;
             let mut named = statuses.named();
             if let Ok(info) = &info {
                 named.extend(info.master_meta_server.iter().map(host_port));

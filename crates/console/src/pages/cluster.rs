@@ -350,9 +350,9 @@ fn unhealthy_files(check: &FileCheck) -> Vec<String> {
 }
 
 fn space([live, past, free]: [Option<f64>; 3], upkeep: Option<&GetUpkeepResponse>) -> Option<Space> {
-    // A new leader knows no free space until the DataServers have reported.
+    // A new leader knows the free space only when all DataServers have reported.
     let live = live?;
-    let free = free.filter(|free| *free > 0.0 || upkeep.is_some_and(|it| !it.waiting_for_reports))?;
+    let free = free.filter(|_| upkeep.is_some_and(|it| !it.waiting_for_reports))?;
     // The bar shows raw disk usage, which includes all replicas of each block. So scale the logical sizes to it.
     let used = upkeep?
         .data_servers

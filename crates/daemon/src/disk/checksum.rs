@@ -4,10 +4,10 @@
 //! editors. On a file system without extended attributes, the files have no checksum.
 
 use std::fs::File;
-use std::io::Read;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
+use minfs_input::small_file;
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 
 const ATTRIBUTE: &str = "user.minfs.crc32c";
@@ -52,11 +52,10 @@ struct ChecksummedFile {
 
 impl ChecksummedFile {
     fn read(path: &Path) -> Option<ChecksummedFile> {
-        let mut file = File::open(path).ok()?;
-        let mut content = Vec::new();
+        let file = File::open(path).ok()?;
         let mut stored = [0; 4];
         let modified = modified(&file)?;
-        file.read_to_end(&mut content).ok()?;
+        let content = small_file::read_from(&file, small_file::MAX_BYTES).ok()?;
         let has_one = fgetxattr(&file, ATTRIBUTE, &mut stored) == Ok(stored.len());
         Some(ChecksummedFile {
             file,

@@ -20,7 +20,8 @@ fn read(directory: &Path) -> io::Result<BTreeMap<OsString, Vec<u8>>> {
     for entry in fs::read_dir(directory).map_err(|error| with_path(directory, &error))? {
         let (name, path) = entry.map(|it| (it.file_name(), it.path()))?;
         if !name.as_encoded_bytes().starts_with(b".") && path.is_file() {
-            files.insert(name, fs::read(&path).map_err(|error| with_path(&path, &error))?);
+            let content = minfs_input::small_file::read(&path).map_err(|error| with_path(&path, &error))?;
+            files.insert(name, content);
         }
     }
     Ok(files)

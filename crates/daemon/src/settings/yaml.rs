@@ -8,12 +8,13 @@ use std::io;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
-use minfs_input::{home, text_file};
+use minfs_input::{home, small_file, text_file};
 use rustix::fs::{Mode, OFlags, fcntl_setfl, open};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 
 mod document;
+mod spaces;
 mod untyped;
 
 pub use self::document::Document;
@@ -121,5 +122,6 @@ fn read_secret(file: &Path) -> io::Result<String> {
         Mode::empty(),
     )?;
     fcntl_setfl(&pipe, OFlags::empty())?;
-    io::read_to_string(std::fs::File::from(pipe))
+    let bytes = small_file::read_from(std::fs::File::from(pipe), small_file::MAX_BYTES)?;
+    text_file::decode(&bytes).map_err(io::Error::other)
 }

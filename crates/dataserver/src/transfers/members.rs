@@ -111,7 +111,7 @@ impl Members {
         };
         loop {
             let asked = Instant::now();
-            let answer = client.cluster_info().await;
+            let answer = client.lagging().cluster_info().await;
             shared.known.send_modify(|known| {
                 known.asked = Some(asked);
                 match answer {

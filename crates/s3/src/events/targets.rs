@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
+use minfs_client::proto::admin::Webhook;
 use minfs_client::proto::objects::object_keys::is_bucket_name;
 use minfs_daemon::observability::metrics::Labeled;
 use minfs_daemon::observability::metrics::prometheus_client::metrics::counter::ConstCounter;
@@ -81,6 +82,15 @@ pub(crate) struct Target {
     pub(crate) outbox: Outbox,
 }
 
+/// Returns whether `buckets`, which are exact names or prefixes followed by `*`, include `bucket`.
+pub(crate) fn is_listed(bucket: &str, buckets: &[String]) -> bool {
+    let names = |it: &String| {
+        it.strip_suffix('*')
+            .map_or(it == bucket, |start| bucket.starts_with(start))
+    };
+    is_bucket_name(bucket) && buckets.iter().any(names)
+}
+
 impl Webhooks {
     /// Reads and validates the operator's webhooks file.
     ///
@@ -129,6 +139,15 @@ impl Webhooks {
             .filter_map(problem)
             .chain(self.orphans().iter().map(orphan))
             .collect()
+    }
+
+    /// Returns the name and the buckets of each target, with which a setup file is checked.
+    pub fn described(&self) -> Vec<Webhook> {
+        let describe = |target: &Target| Webhook {
+            name: target.name.clone(),
+            buckets: target.buckets.clone(),
+        };
+        self.targets.iter().map(describe).collect()
     }
 
     fn orphans(&self) -> MutexGuard<'_, BTreeMap<String, Vec<String>>> {
@@ -228,11 +247,7 @@ impl Target {
     }
 
     pub(crate) fn takes(&self, bucket: &str) -> bool {
-        let names = |it: &String| {
-            it.strip_suffix('*')
-                .map_or(it == bucket, |start| bucket.starts_with(start))
-        };
-        is_bucket_name(bucket) && self.buckets.iter().any(names)
+        is_listed(bucket, &self.buckets)
     }
 
     fn stuck(&self) -> MutexGuard<'_, Option<Instant>> {

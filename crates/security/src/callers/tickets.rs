@@ -25,7 +25,6 @@
 //! A ticket is valid for the rest of its own period and the whole next period, which is 15 to 30 minutes.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -162,7 +161,7 @@ impl TicketOffice {
             path: path.clone(),
             what: what.to_owned(),
         };
-        let secret = fs::read(&path).map_err(|source| match source.kind() {
+        let secret = minfs_input::small_file::read(&path).map_err(|source| match source.kind() {
             ErrorKind::NotFound => invalid("is missing: copy it from another MetaServer"),
             _ => TlsError::Read {
                 path: path.clone(),

@@ -184,7 +184,7 @@ impl Authority {
             path: path.clone(),
             source,
         };
-        match fs::read(&path) {
+        match minfs_input::small_file::read(&path) {
             Ok(secret) => return Ok(secret),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(file(error)),

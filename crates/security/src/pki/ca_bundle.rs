@@ -10,7 +10,7 @@ pub const FILE: &str = "ca-bundle.pem";
 pub fn with_public_authorities(ca: &str) -> String {
     let file = openssl_probe::probe().cert_file;
     let public = file
-        .and_then(|file| std::fs::read_to_string(file).ok())
+        .and_then(|file| String::from_utf8(minfs_input::small_file::read(file).ok()?).ok())
         .unwrap_or_default();
     format!("{}\n{public}", ca.trim_end())
 }

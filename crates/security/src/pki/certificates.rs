@@ -176,7 +176,7 @@ pub(crate) fn invalid(path: &Path, what: impl ToString) -> TlsError {
 }
 
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    fs::read(path).map_err(|source| TlsError::Read {
+    minfs_input::small_file::read(path).map_err(|source| TlsError::Read {
         path: path.to_owned(),
         source,
     })

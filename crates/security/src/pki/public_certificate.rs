@@ -186,6 +186,16 @@ impl PublicCertificate {
         Some(self.state().served.as_ref()?.valid.1)
     }
 
+    /// Returns the hosts that the certificate in use is for. They may be wildcards.
+    pub fn hosts(&self) -> Vec<String> {
+        let state = self.state();
+        state
+            .served
+            .iter()
+            .flat_map(|it| names(&it.certificate))
+            .collect()
+    }
+
     /// Checks that there is a certificate to serve.
     ///
     /// # Errors

@@ -199,3 +199,6 @@ pub const WITH_USER_INDEXES: u32 = 17;
 pub const WITH_SIGN_ON: u32 = 17;
 /// A user can have the right to follow the cluster with a backup, and a backup recalls write leases softly.
 pub const WITH_FOLLOWERS: u32 = 17;
+
+/// The state records each default replication factor under which blocks were erasure-coded.
+pub const WITH_CODED_FACTORS: u32 = 18;

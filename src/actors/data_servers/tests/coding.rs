@@ -136,7 +136,7 @@ impl World {
         let scheme = schemes()[self.dice.random_range(1..4)];
         let replication = 3;
         self.apply(UpkeepOp::SetErasure(
-            scheme.map(|scheme| Erasure { scheme, replication }),
+            scheme.map(|scheme| Erasure::new(scheme, replication)),
         ));
         self.write(scheme)
     }
@@ -490,10 +490,7 @@ impl World {
         match self.dice.random_range(0..1000) {
             0..12 => {
                 let scheme = *schemes().choose(&mut self.dice).unwrap();
-                self.apply(UpkeepOp::SetErasure(scheme.map(|scheme| Erasure {
-                    scheme,
-                    replication: 3,
-                })));
+                self.apply(UpkeepOp::SetErasure(scheme.map(|scheme| Erasure::new(scheme, 3))));
             }
             12..17 => self.change_leader(),
             17..21 => {

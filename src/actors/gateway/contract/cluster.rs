@@ -7,9 +7,10 @@ use minfs_proto::dfs::{
     MetaServerMsg,
 };
 use minfs_proto::transport::address::HostPort;
+use minfs_proto::transport::metadata;
 
-use crate::data_servers::messages::DataServerReport;
-use crate::gateway::backend::Backend;
+use crate::data_servers::messages::{DataServerReport, DataServerReports};
+use crate::gateway::backend::{Backend, POLL_INTERVAL};
 use crate::gateway::call::Call;
 use crate::gateway::slow::Wait;
 use crate::gateway::status::Failure;
@@ -42,14 +43,17 @@ pub(super) async fn info(
 ) -> Result<GetClusterInfoResponse, Failure> {
     let leadership = &backend.leadership;
     if let Some(leader) = leadership.other_leader(call)? {
-        let forwarded = leadership.forward(call, leader, request, |mut client, request| async move {
+        let forwarded = leadership.forward(call, leader, request, |mut client, mut request| async move {
+            if call.may_lag() {
+                request.metadata_mut().insert(metadata::MAY_LAG, 1.into());
+            }
             client.get_cluster_info(request).await
         });
         return forwarded.await;
     }
     // This fails if this node still believes that it leads, but is cut off from the majority.
     backend.neighbours.raft_node.await_read(call).await?;
-    let reports = backend.neighbours.registry.reports(call).await?;
+    let reports = sized_reports(backend, call).await?;
     let (master_meta_server, slave_meta_server) = meta_servers(backend);
     let live = reports.servers.iter().filter(|report| report.alive);
     Ok(GetClusterInfoResponse {
@@ -59,6 +63,24 @@ pub(super) async fn info(
             data_server: live.filter_map(data_server).collect(),
         }),
     })
+}
+
+/// Returns the reports once every running DataServer has told this leader its size. Programs would take the zeros of a
+/// new leader for a small or a full disk.
+async fn sized_reports(backend: &Backend, call: &Call) -> Result<DataServerReports, Failure> {
+    let is_unheard = |it: &DataServerReport| it.runs() && it.reported_ms.is_none() && it.total_capacity == 0;
+    loop {
+        let reports = backend.neighbours.registry.reports(call).await?;
+        if call.may_lag() || reports.complete || !reports.servers.iter().any(is_unheard) {
+            return Ok(reports);
+        }
+        if Instant::now() >= call.deadline.for_leases() {
+            return Err(Failure::NotReady(
+                "the leader is new and waits for the sizes of the DataServers",
+            ));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// The leader, and the other MetaServers.

@@ -330,7 +330,8 @@ async fn result_of(backend: &Backend, call: &Call, outcome: Outcome, size: Size)
                 None | Some(_) => None,
             };
             P::Allocated(v1::Allocated {
-                should_be_coded: erasure.is_some_and(|it| it.replication == blocks.replication),
+                should_be_coded: erasure
+                    .is_some_and(|it| it.covers(blocks.replication, backend.settings.replication)),
                 inode: inode.0,
                 blocks: located.collect(),
                 replication: blocks.replication,

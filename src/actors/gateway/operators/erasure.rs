@@ -7,7 +7,7 @@ use minfs_proto::admin::{
 use minfs_proto::data::shards::{CODED_BELOW, Scheme};
 use minfs_proto::ids::{BlockId, ServerId};
 use minfs_state::domain::blocks::failure_domains::{DISK_ZONE, FailureDomains, bearable, counts_of};
-use minfs_state::domain::command::{Refusal, UpkeepOp};
+use minfs_state::domain::command::{MAX_REPLICAS, Refusal, UpkeepOp};
 use minfs_state::domain::state::Erasure;
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::domain::upkeep::replica_map::ReplicaMap;
@@ -22,15 +22,19 @@ pub(super) async fn get(
     call: &Call,
     _: GetErasureCodingRequest,
 ) -> Result<GetErasureCodingResponse, Failure> {
+    backend
+        .await_data_servers(call, backend.settings.min_write_replicas as usize)
+        .await;
     let reports = reports(backend, call).await?;
     let status = backend.neighbours.scheduler.status(call).await?;
     let counters = backend.scanner.state.read(|view| view.counters())?;
     let replication = counters
         .erasure
         .map_or(backend.settings.replication, |it| it.replication);
-    let pass = status
-        .fsck
-        .filter(|_| status.erasure == counters.erasure && !status.servers.is_empty());
+    let pass = status.fsck.filter(|_| {
+        status.erasure.map(|it| it.scheme) == counters.erasure.map(|it| it.scheme)
+            && !status.servers.is_empty()
+    });
     let of = |scheme| {
         redundancy(
             &reports,
@@ -38,6 +42,11 @@ pub(super) async fn get(
             backend.settings.replication,
             counters.next_block,
         )
+    };
+    let is_coded = |factor: &u32| {
+        counters
+            .erasure
+            .is_some_and(|it| it.covers(*factor, backend.settings.replication))
     };
     let capacity: f64 = takers(&reports).map(|report| report.total_capacity as f64).sum();
     Ok(GetErasureCodingResponse {
@@ -48,6 +57,7 @@ pub(super) async fn get(
             .unwrap_or_default(),
         replication,
         default_replication: backend.settings.replication,
+        coded_replications: (1..=MAX_REPLICAS).filter(is_coded).collect(),
         progress: pass.map(|pass| CodingProgress {
             stored_bytes: pass.bytes,
             coded_bytes: pass.counts.coding.coded,
@@ -72,6 +82,9 @@ pub(super) async fn set(
 ) -> Result<SetErasureCodingResponse, Failure> {
     let scheme = (!request.scheme.is_empty()).then(|| request.scheme.parse::<Scheme>());
     let scheme = scheme.transpose().map_err(Refusal::invalid_argument)?;
+    backend
+        .await_data_servers(call, scheme.map_or(0, Scheme::width))
+        .await;
     let reports = reports(backend, call).await?;
     let counters = backend.scanner.state.read(|view| view.counters())?;
     // Keep the recorded replication factor, so that files written under an earlier default factor stay erasure-coded.
@@ -79,8 +92,8 @@ pub(super) async fn set(
     let replication = counters
         .erasure
         .map_or(backend.settings.replication, |it| it.replication);
-    let erasure = scheme.map(|scheme| Erasure { scheme, replication });
-    if erasure == counters.erasure {
+    let erasure = scheme.map(|scheme| Erasure::new(scheme, replication));
+    if scheme == counters.erasure.map(|it| it.scheme) {
         return Ok(SetErasureCodingResponse {});
     }
     if let Some(scheme) =

@@ -149,6 +149,7 @@ pub(super) async fn report_follower(
     let has_right = state.read(|view| is_follower(view, user_of(call)))?;
     let reported = FollowerReported {
         user: user_of(call).to_owned(),
+        copy: report.copy,
         has_right,
         behind_ms: report.behind_ms,
         problem: report.problem,

@@ -388,6 +388,7 @@ async fn node_status(backend: &Backend, call: &Call) -> Result<GetNodeStatusResp
         followers,
     } = backend.neighbours.surveyor.site_reports(call).await?;
     condition.problems.extend(backend.settings.at_rest.problems());
+    condition.is_starting = backend.settings.port_beside.is_some() && condition.gateways.is_empty();
     let if_backups = |id: u32| backend.settings.backup_to.as_ref().map_or(0, |_| id);
     Ok(GetNodeStatusResponse {
         followers,

@@ -9,12 +9,17 @@
 //! Invariant: a MetaServer gives a DataServer no orders and no information about blocks unless its state has passed
 //! through the position that the DataServer has served.
 
+use std::net::IpAddr;
+use std::time::Duration;
+
 use minfs_daemon::disk::copies::{Probe, probe};
 use minfs_proto::data::heartbeat::{LACKS_SERVED_STATE, ORIGINAL, id_conflict, original_service};
 use minfs_security::Role;
 use minfs_state::domain::command::Refusal;
 use minfs_state::storage::tables::StateView;
 use minfs_state::storage::{Progress, StorageError};
+use tokio::net::lookup_host;
+use tokio::time::timeout;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
@@ -22,6 +27,8 @@ use crate::data_servers::messages::{DataServerLeft, HeartbeatReceived};
 use crate::gateway::backend::Backend;
 use crate::gateway::call::Call;
 use crate::gateway::status::Failure;
+
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// One version of the MetaServers' state, parsed from the text that [`position`] produces.
 struct Position<'p> {
@@ -68,7 +75,7 @@ pub(crate) fn index_of(cluster: &str, served: &str) -> Option<u64> {
 
 /// Refuses a heartbeat if a different process with the same id answers at the advertised address `addr`, which means
 /// that the sender is a clone. The sender cannot check this itself, because on a cloned machine the advertised host
-/// name may resolve to the clone.
+/// name may resolve to the clone. Also refuses it if that other machine is off, because no client could reach the sender.
 pub(crate) async fn check_original(
     backend: &Backend,
     call: &Call,
@@ -82,10 +89,17 @@ pub(crate) async fn check_original(
     else {
         return Ok(());
     };
-    let sender = sender.to_string();
-    let service = original_service(cluster_id, id, *process, &sender);
+    let service = original_service(cluster_id, id, *process, &sender.to_string());
     let mut health = HealthClient::new(backend.settings.tls.connect_lazy(&endpoint, Role::DataServer));
     let found = probe(addr, health.check(HealthCheckRequest { service })).await;
+    if matches!(found, Probe::Off) && is_elsewhere(addr, sender).await {
+        return Err(Refusal::about_servers(format!(
+            "DataServer {id} runs at {sender}, but its address {addr} leads to another machine, which does not answer. If it is a \
+             clone, start the original instead. Otherwise correct --advertise or the DNS"
+        ))
+        .into());
+    }
+    let sender = sender.to_string();
     if !matches!(found, Probe::Answered(Ok(answer)) if answer.metadata().contains_key(ORIGINAL)) {
         return Ok(());
     }
@@ -99,6 +113,19 @@ pub(crate) async fn check_original(
     };
     backend.neighbours.registry.left(call, left).await?;
     Err(Refusal::about_servers(conflict).into())
+}
+
+/// Returns whether `addr` certainly names another machine than the one at `sender`. A name that does not resolve proves
+/// nothing, because Kubernetes publishes the name of a pod only when the pod is ready.
+async fn is_elsewhere(addr: &str, sender: IpAddr) -> bool {
+    if sender.is_loopback() {
+        return false;
+    }
+    let Ok(Ok(found)) = timeout(LOOKUP_TIMEOUT, lookup_host(addr)).await else {
+        return false;
+    };
+    let mut found = found.map(|it| it.ip().to_canonical());
+    found.all(|ip| ip != sender && !ip.is_loopback() && !ip.is_unspecified())
 }
 
 /// The log indexes of the membership and of the last applied entry.
@@ -152,4 +179,19 @@ pub(crate) async fn check_position(backend: &Backend, call: &Call) -> Result<(),
         log::error!("{} is refused: {LACKS_SERVED_STATE}", call.caller().name);
     }
     Err(Failure::OutdatedState)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_the_address_of_another_machine_is_elsewhere() {
+        let sender = IpAddr::from([192, 0, 2, 1]);
+        assert!(is_elsewhere("192.0.2.2:8001", sender).await);
+        for addr in ["192.0.2.1:8001", "127.0.1.1:8001", "0.0.0.0:8001", "no address"] {
+            assert!(!is_elsewhere(addr, sender).await, "{addr}");
+        }
+        assert!(!is_elsewhere("192.0.2.2:8001", [127, 0, 0, 1].into()).await);
+    }
 }

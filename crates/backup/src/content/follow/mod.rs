@@ -59,6 +59,9 @@ pub struct FollowerStatus {
     /// For how long after `complete_until` other prunes must keep the steps.
     #[serde(default)]
     keep_seconds: u64,
+    /// Tells the source this copy from another one of the same user.
+    #[serde(default)]
+    copy: u64,
     /// The source's snapshot for the last step, and whether that step is still being copied.
     #[serde(skip)]
     hold: (String, bool),
@@ -81,6 +84,7 @@ impl FollowerStatus {
             problem: self.problem.clone().unwrap_or_default(),
             snapshot: self.hold.0.clone(),
             is_copying: self.hold.1,
+            copy: self.copy,
         }
     }
 }
@@ -131,14 +135,16 @@ impl BackupLocation {
         following: &'a Following,
     ) -> BoxFuture<'a, Result<Infallible>> {
         Box::pin(async move {
-            if let Ok(Some(last)) = self.follower_status().await {
-                following
-                    .status
-                    .send_modify(|status| status.complete_until = last.complete_until);
-            }
-            following
-                .status
-                .send_modify(|status| status.keep_seconds = following.keep.as_secs());
+            let last = self.follower_status().await.ok().flatten().unwrap_or_default();
+            following.status.send_modify(|status| {
+                status.complete_until = last.complete_until;
+                status.copy = if last.copy == 0 {
+                    self.first_copy_id()
+                } else {
+                    last.copy
+                };
+                status.keep_seconds = following.keep.as_secs();
+            });
             let report = async {
                 let mut status = following.status.subscribe();
                 loop {
@@ -154,6 +160,14 @@ impl BackupLocation {
                 never = report => Ok(never),
             }
         })
+    }
+
+    /// Returns the id for a copy that has none stored. It is not random, because a follower that starts over in an emptied
+    /// location must not leave a stopped follower behind at the source.
+    fn first_copy_id(&self) -> u64 {
+        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+        let place = std::path::absolute(self.to_string()).unwrap_or_default();
+        xxhash_rust::xxh3::xxh3_64(format!("{host}{}", place.display()).as_bytes()).max(1)
     }
 
     async fn take_steps(&self, mut follower: Follower<'_>, following: &Following) -> Result<Infallible> {

@@ -12,12 +12,12 @@ use minfs_proto::admin::{FollowStateRequest, StateSummary};
 use minfs_proto::cluster::state_hash::StateHash;
 
 use super::{Following, damage_marker};
-use crate::content::bundle::is_bundle;
+use crate::content::bundle::{folder, is_bundle};
 use crate::content::copy::Copier;
 use crate::content::create::ATTEMPTS;
 use crate::content::index::{Index, IndexEntry};
 use crate::content::reuse::Draft;
-use crate::content::step::{Head, StepName, hash_of};
+use crate::content::step::{Head, StepName, hash_of, steps_folder};
 use crate::content::{FORMAT_WITH_STEPS, Job, Lease};
 use crate::manifest::folder_of;
 use crate::records::Reader;
@@ -36,11 +36,19 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// A backup that lacks blocks is made again after this time.
 const INCOMPLETE_FOR: Duration = Duration::from_mins(10);
 
+/// After a search for deleted objects, the next one waits for this many times as long as it took, but at most for the
+/// given time. So a long chain in S3 is listed seldom.
+const SEARCH_REST: (u32, Duration) = (200, Duration::from_mins(5));
+
 /// The newest backup of the follower, and the state after its last step.
 struct Chain {
     base: Manifest,
     log_index: u64,
     whole_hash: String,
+    /// The steps that lead from the backup to that state.
+    steps: Vec<StepName>,
+    /// When the next search for deleted objects is due.
+    search_at: Instant,
     /// The size of the steps.
     bytes: u64,
     /// The blocks of the backup and of its steps.
@@ -244,6 +252,16 @@ impl<'a> Follower<'a> {
         if self.place.get(&damage_marker(&chain.base)).await?.is_some() {
             return Ok(Outcome::NeedsBackup);
         }
+        if let Some(object) = chain.find_deleted(self.place).await? {
+            log::error!(
+                "somebody has deleted {object} from {}, so a new backup begins",
+                self.place
+            );
+            self.following
+                .status
+                .send_modify(|status| status.complete_until = None);
+            return Ok(Outcome::NeedsBackup);
+        }
         let request = FollowStateRequest {
             since_index: chain.log_index,
             since_hash: StateHash(hash_of(&chain.whole_hash)).to_bytes().to_vec(),
@@ -315,6 +333,7 @@ impl<'a> Follower<'a> {
         chain.index.merge(index);
         chain.log_index = name.log_index;
         chain.whole_hash = head.whole_hash;
+        chain.steps.push(name);
         chain.was_interrupted = false;
         Ok(Outcome::Stored)
     }
@@ -342,8 +361,15 @@ async fn receive(summary: &StateSummary, mut pieces: StatePieces) -> Result<Opti
 
 impl Chain {
     /// Continues after `last`, which is a follower's backup or a step.
-    fn new(index: Index, last: &Manifest) -> Chain {
+    fn new(mut index: Index, last: &Manifest) -> Chain {
+        index.drop_unused_bundles();
         Chain {
+            steps: last
+                .step
+                .as_ref()
+                .map(|step| step.way.clone())
+                .unwrap_or_default(),
+            search_at: Instant::now(),
             base: last.base().clone(),
             log_index: last.log_index,
             whole_hash: last
@@ -363,6 +389,26 @@ impl Chain {
         summary.cluster_id == self.base.cluster
             && summary.format == self.base.format
             && summary.log_index > self.log_index
+    }
+
+    /// Returns an object that a restore of the last step needs, and that the backup location lacks. Returns `None` at
+    /// once unless a search is due.
+    async fn find_deleted(&mut self, place: &BackupLocation) -> Result<Option<String>> {
+        let began = Instant::now();
+        if began < self.search_at {
+            return Ok(None);
+        }
+        let own = self.base.folder();
+        let mut stored = place.objects(folder(&own)).await?;
+        stored.extend(place.objects(&steps_folder(&self.base.name)).await?);
+        let steps = self.steps.iter().map(|step| step.object(&self.base.name));
+        let bundles = self.index.bundles.iter().map(|(name, _)| name.clone());
+        let mut needed = steps
+            .chain(bundles)
+            .chain([self.base.state(), format!("{own}/index")]);
+        let deleted = needed.find(|object| !stored.contains_key(object));
+        self.search_at = began + (began.elapsed() * SEARCH_REST.0).min(SEARCH_REST.1);
+        Ok(deleted)
     }
 
     /// Reads the headers of the bundles in the backup's folder that no step lists.

@@ -10,6 +10,7 @@ use minfs_client::{Client, Error};
 use minfs_daemon::settings::addresses;
 use minfs_s3::keys::{AccessKey, MINIO_VARIABLES, VARIABLES};
 use minfs_s3::presign::{Link, MAX_LIFETIME};
+use minfs_security::Mode;
 use reqwest::header::{HeaderMap, HeaderValue, RANGE};
 use serde_json::json;
 
@@ -33,7 +34,7 @@ pub(crate) struct Share {
     #[arg(long = "for", aliases = ["expire", "expires-in"], value_name = "TIME", default_value = "1day", value_parser = lifetime)]
     lasts: Duration,
     /// The public URL of the S3 gateway [env: MINFS_ENDPOINT] [default: the endpoint in the profile or in the AWS CLI's
-    /// settings, or port 9000 on the MetaServer's host]
+    /// settings, the URL of `minfs server`, or port 9000 on the MetaServer's host]
     #[arg(long, alias = "endpoint-url", value_name = "URL")]
     endpoint: Option<String>,
     /// A file with an S3 key, such as `credentials` in the data directory of `minfs server`, or the saved output of
@@ -129,8 +130,7 @@ impl Share {
             None => of_variables(MINIO_VARIABLES)?.ok_or_else(|| Failure::Usage(NO_KEY.to_owned()))?,
         };
         let named = match named.or(of_aws.flatten()) {
-            // Ask the server: a `minfs server --network` reports its own S3 URL.
-            None => (client.entrance().await.ok().map(|it| it.endpoint)).filter(|url| !url.is_empty()),
+            None => reported_endpoint(client).await,
             named => named,
         };
         let endpoint = named.unwrap_or_else(|| {
@@ -141,6 +141,16 @@ impl Share {
         });
         Ok((Endpoint::parse(&endpoint)?, key))
     }
+}
+
+/// Returns the S3 URL that a `minfs server` reports. In a secured cluster, any DataServer could report a false one.
+async fn reported_endpoint(client: &Client) -> Option<String> {
+    let tls = &client.options().tls;
+    if tls.mode() != Mode::Off && !tls.has_relay() {
+        return None;
+    }
+    let gateways = client.gateways().await.ok()?;
+    gateways.into_iter().map(|it| it.url).find(|url| !url.is_empty())
 }
 
 const NO_KEY: &str = "a link needs an S3 key: give --key-file, such as `credentials` in the directory of `minfs server`, or set \

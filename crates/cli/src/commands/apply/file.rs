@@ -141,6 +141,12 @@ impl Directory {
 }
 
 impl Setup {
+    /// Returns whether a bucket is to send events to a webhook.
+    pub(super) fn has_notifications(&self) -> bool {
+        let mut buckets = self.directories.values().filter_map(|it| it.bucket.as_ref());
+        buckets.any(|it| it.notifications.as_ref().is_some_and(|rules| !rules.is_empty()))
+    }
+
     /// Reads the setup file that a server was given with `--apply`. Returns `None` if the option is not set.
     pub(crate) fn of_gateway(files: &GatewayFiles, root: &str) -> Result<Option<Self>, String> {
         let read = named(files.apply.as_ref())

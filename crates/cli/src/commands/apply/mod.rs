@@ -94,9 +94,17 @@ struct ApplyPlan {
 impl Apply {
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let setup = Setup::read(&self.file, &self.root, self.prune).map_err(Failure::Usage)?;
+        let gateways = if setup.has_notifications() {
+            client.gateways().await?
+        } else {
+            Vec::new()
+        };
+        let webhooks = Vec::from_iter(gateways.iter().flat_map(|it| it.webhooks.clone()));
         let ApplyPlan {
             steps, kept, refused, ..
-        } = setup.plan(client, None).await?;
+        } = setup
+            .plan(client, (!gateways.is_empty()).then_some(&webhooks[..]))
+            .await?;
         match refused.into_iter().next() {
             Some((_, Failure::Usage(why))) => {
                 return Err(Failure::Usage(format!("{why}; nothing was changed")));
@@ -104,7 +112,11 @@ impl Apply {
             Some((_, failure)) => return Err(failure),
             None => {}
         }
-        let without_bucket = self.limits_without_bucket(client, &setup).await?;
+        let mut warnings = self.limits_without_bucket(client, &setup).await?;
+        if setup.has_notifications() && gateways.is_empty() {
+            warnings
+                .push("no S3 gateway runs, so the targets of the notifications are not checked".to_owned());
+        }
         let is_json = out.json();
         let mut known_at = [Instant::now(); 2];
         for steps in steps.chunk_by(is_same_directory) {
@@ -128,7 +140,7 @@ impl Apply {
             (count, false) => format!("changes made: {count}"),
         };
         out.result(
-            &json!({"dry_run": self.dry_run, "changes": list(&steps), "not_pruned": list(&kept), "warnings": without_bucket}),
+            &json!({"dry_run": self.dry_run, "changes": list(&steps), "not_pruned": list(&kept), "warnings": warnings}),
             summary,
         );
         for step in kept.iter().filter(|_| !is_json) {
@@ -137,7 +149,7 @@ impl Apply {
                 step.subject, step.what
             )));
         }
-        for warning in &without_bucket {
+        for warning in &warnings {
             out.remark(printable(warning));
         }
         Ok(Exit::Ok)
@@ -213,7 +225,7 @@ impl Setup {
             mut refused,
             leaves_open,
             ..
-        } = self.plan(client, Some(webhooks)).await?;
+        } = self.plan(client, Some(&webhooks.described())).await?;
         if leaves_open {
             let all = Vec::from_iter(refused.iter().map(|(_, why)| why.to_string()));
             return Err(Failure::Usage(format!(

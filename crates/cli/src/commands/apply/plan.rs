@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use minfs_client::proto::admin::Webhook;
 use minfs_client::proto::admin::user_change::Change;
 use minfs_client::proto::admin::{Right, User};
 use minfs_client::proto::v1::{Create, Require, SetRules};
 use minfs_client::{Client, Error, Kind, Node, Operation, Quota, Reason};
-use minfs_s3::Webhooks;
 use minfs_s3::setup::Present;
 
 use super::file::{Directory, Setup};
@@ -26,7 +26,7 @@ impl Setup {
     pub(super) async fn plan(
         &self,
         client: &Client,
-        webhooks: Option<&Webhooks>,
+        webhooks: Option<&[Webhook]>,
     ) -> Result<ApplyPlan, Failure> {
         let client = &client.linearizable();
         let prune = self.prune;

@@ -5,11 +5,12 @@
 //! path `way`.
 
 use std::ffi::OsString;
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::ffi::OsStrExt;
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, ValueHint, value_parser};
 use minfs_client::names::escape_typed;
+use minfs_input::small_file::{self, MAX_LIST_BYTES};
 use minfs_input::{home, text_file};
 use regex::Regex;
 
@@ -113,12 +114,11 @@ impl Patterns {
 
 /// Reads a file of patterns, or stdin for `-`. Like file names, patterns need not be valid UTF-8.
 fn read(file: &OsString) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    if file == "-" {
-        crate::shared::terminal::stdin::for_data()?.read_to_end(&mut bytes)?;
+    let bytes = if file == "-" {
+        small_file::read_from(crate::shared::terminal::stdin::for_data()?, MAX_LIST_BYTES)?
     } else {
-        bytes = std::fs::read(home::expand(file))?;
-    }
+        small_file::read_from(std::fs::File::open(home::expand(file))?, MAX_LIST_BYTES)?
+    };
     match bytes.as_slice() {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => text_file::decode(&bytes).map_err(io::Error::other),
         [0xef, 0xbb, 0xbf, text @ ..] | text => Ok(escape_typed(OsStrExt::from_bytes(text))),

@@ -112,8 +112,9 @@ pub(crate) struct Df {
 
 impl Df {
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
-        let (servers, root, past) =
-            futures::try_join!(client.sized_data_servers(), client.stat("/"), client.snapshots())?;
+        let (cluster, root, past) =
+            futures::try_join!(client.cluster_info(), client.stat("/"), client.snapshots())?;
+        let servers = cluster.data_server;
         let bytes = |mib: i32| u64::try_from(mib).unwrap_or(0) << 20;
         let capacity: u64 = servers.iter().map(|server| bytes(server.capacity)).sum();
         let used: u64 = servers.iter().map(|server| bytes(server.use_capacity)).sum();

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use clap::Args;
 use minfs_client::Client;
 use minfs_client::files::{Files, TransferOptions};
+use minfs_input::{small_file, text_file};
 use minfs_s3::import::{self, Options};
 
 use self::tally::Tally;
@@ -151,7 +152,10 @@ fn bucket_path(typed: &str) -> &str {
 
 /// Reads the file of `--keys`, and returns its keys by bucket.
 fn read_keys(path: &Path) -> Result<BTreeMap<String, BTreeSet<String>>, Failure> {
-    let text = minfs_input::text_file::read(path).map_err(|error| local_failure(path, error))?;
+    let text = std::fs::File::open(path)
+        .and_then(|file| small_file::read_from(file, small_file::MAX_LIST_BYTES))
+        .and_then(|bytes| text_file::decode(&bytes).map_err(std::io::Error::other))
+        .map_err(|error| local_failure(path, error))?;
     let mut keys = BTreeMap::<_, BTreeSet<_>>::new();
     for (number, line) in (1..)
         .zip(text.lines())

@@ -13,7 +13,7 @@ use minfs_client::proto::admin::Entrance;
 use minfs_client::{Error, Token, invitation};
 use minfs_daemon::disk::durable;
 use minfs_daemon::shell::{self, PersonalMount};
-use minfs_input::{home, text_file};
+use minfs_input::{home, small_file, text_file};
 use minfs_security::pki::ca_bundle;
 use serde_json::json;
 
@@ -211,6 +211,14 @@ impl Connect {
                 "  export AWS_ENDPOINT_URL={url}{}",
                 ca.unwrap_or_default()
             ));
+            if entrance.endpoint_has_ca {
+                // rclone 1.60 fails if AWS_CA_BUNDLE names a file.
+                let bundle = quoted(dir.join(ca_bundle::FILE));
+                lines.push(format!(
+                    "  alias rclone={}",
+                    shell::quoted(&format!("env -u AWS_CA_BUNDLE rclone --ca-cert {bundle}"))
+                ));
+            }
         }
         lines
     }
@@ -219,8 +227,7 @@ impl Connect {
 /// Reads the standard input. On a terminal, the end of the invitation ends the input.
 fn read_pasted() -> io::Result<String> {
     if !io::stdin().is_terminal() {
-        let mut bytes = Vec::new();
-        io::Read::read_to_end(&mut io::Read::take(io::stdin(), 1 << 20), &mut bytes)?;
+        let bytes = small_file::read_from(io::stdin(), small_file::MAX_BYTES)?;
         return text_file::decode(&bytes).map_err(io::Error::other);
     }
     print_error("paste the invitation, and press Enter");

@@ -3,14 +3,17 @@
 use std::time::Duration;
 
 use clap::Args;
+use minfs_client::Source;
+use minfs_client::proto::admin::GetNodeStatusResponse;
 use minfs_daemon::monitoring::PORT_OFFSET;
 use minfs_daemon::settings::addresses::{self, Typed, parse_listen, parse_server};
 use minfs_proto::transport::address::HostPort;
 use reqwest::header::HeaderMap;
 use serde_json::json;
 
+use crate::shared::connection::Connection;
 use crate::shared::endpoint::{WITHIN, get};
-use crate::shared::environment::variable;
+use crate::shared::environment::{Environment, variable};
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::terminal::output::{Output, printable};
 
@@ -20,23 +23,79 @@ use crate::shared::terminal::output::{Output, printable};
 /// otherwise.
 #[derive(Debug, Args)]
 pub(crate) struct Ready {
-    /// The monitoring port, such as 12090 or m1:12090 [default: the monitoring port of `minfs server`, which is the
-    /// port in MINFS_S3 plus 3,000]
+    /// The monitoring port, such as 12090 or m1:12090 [default: the monitoring port of `minfs server`, which is its S3
+    /// port plus 3,000]
     address: Option<String>,
 }
 
+/// How long the MetaServer may take to say where the monitoring port is.
+const ASKED_WITHIN: Duration = Duration::from_secs(1);
+
+/// Returns the address and the status of the `minfs server` on this machine that other commands would use.
+async fn local_server(
+    connection: &Connection,
+    environment: &Environment,
+) -> Option<(String, GetNodeStatusResponse)> {
+    let profile = connection.settings(environment).ok()?;
+    let Source::Servers(servers) = profile.source().ok()? else {
+        return None;
+    };
+    let address = servers
+        .into_iter()
+        .find(|it| HostPort::split(it).is_some_and(|it| it.is_loopback()))?;
+    let client = profile.connect(environment).await.ok()?;
+    let status = client.node_status(&address, ASKED_WITHIN).await.ok()?;
+    Some((address, status))
+}
+
+/// Requests `/ready` at `address`. Returns why the server is not ready, if it is not.
+async fn obstacle_at(address: &str, limit: Duration) -> Option<String> {
+    match get(&format!("http://{address}/ready"), HeaderMap::new(), limit).await {
+        Ok((200, _)) => None,
+        Ok((503, why)) => Some(why.trim().trim_start_matches("not ready: ").to_owned()),
+        Ok((status, _)) => Some(format!(
+            "this is no monitoring port: it answers with status {status}"
+        )),
+        Err(why) => Some(why),
+    }
+}
+
 impl Ready {
-    pub(crate) async fn run(&self, out: &mut Output, limit: Option<Duration>) -> Result<Exit, Failure> {
-        let address = self.address().map_err(Failure::Usage)?;
-        let url = format!("http://{address}/ready");
-        let why = match get(&url, HeaderMap::new(), limit.unwrap_or(WITHIN)).await {
-            Ok((200, _)) => None,
-            Ok((503, why)) => Some(why.trim().trim_start_matches("not ready: ").to_owned()),
-            Ok((status, _)) => Some(format!(
-                "this is no monitoring port: it answers with status {status}"
-            )),
-            Err(why) => Some(why),
-        };
+    /// Returns the address that was asked, and why the server is not ready, if it is not.
+    async fn check(
+        &self,
+        connection: &Connection,
+        environment: &Environment,
+    ) -> Result<(String, Option<String>), Failure> {
+        let mut address = self.address().map_err(Failure::Usage)?;
+        // The container image sets MINFS_S3 to the default port, and --s3 overrides that.
+        let is_default =
+            self.address.is_none() && address.ends_with(&format!(":{}", addresses::S3 + PORT_OFFSET));
+        if is_default && let Some((server, status)) = local_server(connection, environment).await {
+            let condition = status.condition.unwrap_or_default();
+            if condition.is_starting {
+                return Ok((server, Some("it is starting".to_owned())));
+            }
+            match condition.gateways.into_iter().find(|it| !it.url.is_empty()) {
+                Some(gateway) if gateway.monitoring.is_empty() => {
+                    let why = status.leader.is_none().then(|| "it has no leader".to_owned());
+                    return Ok((server, why));
+                }
+                Some(gateway) => address = gateway.monitoring,
+                None => {}
+            }
+        }
+        let why = obstacle_at(&address, connection.timeout.unwrap_or(WITHIN)).await;
+        Ok((address, why))
+    }
+
+    pub(crate) async fn run(
+        &self,
+        out: &mut Output,
+        connection: &Connection,
+        environment: &Environment,
+    ) -> Result<Exit, Failure> {
+        let (address, why) = self.check(connection, environment).await?;
         match (out.json(), &why) {
             (true, _) => out.document(&json!({"address": address, "ready": why.is_none(), "why": why})),
             (false, None) => out.summary(format!("{address} is ready")),

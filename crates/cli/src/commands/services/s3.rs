@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use minfs_client::Client;
-use minfs_client::proto::admin::Condition;
+use minfs_client::proto::admin::{Condition, Gateway};
 use minfs_daemon::monitoring;
 use minfs_daemon::settings::addresses;
 use minfs_s3::{Extras, Settings, serve_with};
@@ -87,6 +87,10 @@ impl S3 {
         let say = |line: &str| log::warn!("{line}");
         startup.run(&maker, say).await?;
         let problems = startup.problems.clone();
+        let gateway = Gateway {
+            webhooks: startup.webhooks.described(),
+            ..Gateway::default()
+        };
         let condition = || Condition {
             problems: Vec::from_iter(
                 problems
@@ -94,6 +98,7 @@ impl S3 {
                     .iter()
                     .map(|it| format!("the gateway at {address}: {it}")),
             ),
+            gateways: vec![gateway.clone()],
             ..Condition::default()
         };
         let reporting = client.start_reporting(condition).await;

@@ -128,7 +128,7 @@ pub struct ServerArguments {
     /// Allow restoring the backup of an encrypted site onto a server without encryption at rest
     #[arg(long, requires = "restore")]
     pub without_encryption: bool,
-    /// Also restore the keys that were deleted after the backup, according to newer backups or steps in its location
+    /// Also restore the keys, users and rights that were removed after the backup, according to newer backups or steps in its location
     #[arg(long, requires = "restore")]
     pub with_deleted_keys: bool,
     /// If one of two disks is missing, serve from the remaining disk, even though the missing disk may have newer files

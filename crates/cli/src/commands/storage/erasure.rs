@@ -212,12 +212,13 @@ async fn show(client: &Client, out: &mut Output, status: &GetErasureCodingRespon
         return Ok(Exit::Ok);
     }
     let default = status.default_replication;
+    let factors = &status.coded_replications;
     out.line(match &*status.scheme {
         "" => "scheme    off".to_owned(),
-        scheme if default != status.replication => format!(
-            "scheme    {}, for files with {} or {default} replicas",
+        scheme if factors.len() > 1 => format!(
+            "scheme    {}, for files with {} replicas",
             printable(scheme),
-            status.replication
+            Vec::from_iter(factors.iter().map(u32::to_string)).join(" or ")
         ),
         scheme => format!(
             "scheme    {}, for files with {}",

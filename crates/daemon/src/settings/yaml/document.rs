@@ -5,7 +5,15 @@ use serde_json::Value;
 use serde_saphyr::NonFiniteFloatPolicy;
 use serde_saphyr::granit_parser::{Event, Parser};
 
-use super::Untyped;
+use super::{Untyped, spaces};
+
+/// The number of keys, values and brackets that all aliases of a document may stand for. That is enough for ten thousand
+/// users who share their grants.
+const MAX_EXPANDED: usize = 250_000;
+
+/// The most memory for the names of all fields, in bytes. Each name repeats the keys above it, so the names can be far
+/// larger than the text. Beyond this limit, errors name no field.
+const MAX_FIELD_BYTES: usize = 32 << 20;
 
 /// A YAML text.
 #[derive(Debug, Clone, Default)]
@@ -35,6 +43,7 @@ enum Open {
 fn fields_of(text: &str) -> Vec<Field> {
     let mut fields = Vec::new();
     let mut open = Vec::new();
+    let mut bytes = 0;
     for (event, span) in Parser::new_from_str(text).map_while(Result::ok) {
         let word = match &event {
             Event::Scalar { value, .. } => value,
@@ -66,6 +75,10 @@ fn fields_of(text: &str) -> Vec<Field> {
                 next.insert(add(format!("{mapping}{point}{word}"), word)).clone()
             }),
         };
+        bytes += size_of::<Field>() + name.len();
+        if bytes > MAX_FIELD_BYTES {
+            return Vec::new();
+        }
         match event {
             Event::MappingStart { .. } => open.push(Open::Mapping(name, None)),
             Event::SequenceStart { .. } => open.push(Open::List(name, 0)),
@@ -90,6 +103,7 @@ impl Document {
     /// # Errors
     /// The message names the field and the line.
     pub fn parse<T: DeserializeOwned>(&self) -> Result<T, String> {
+        spaces::check(&self.text)?;
         let options = serde_saphyr::options! {
             // A snippet would quote the lines around the error, which may contain a secret.
             with_snippet: false,
@@ -99,7 +113,11 @@ impl Document {
             non_finite_float_policy: NonFiniteFloatPolicy::PassThrough,
             // Allow many aliases per anchor, because many user entries may refer to one anchor. The limits on the total
             // size still apply.
-            budget: serde_saphyr::budget! { enforce_alias_anchor_ratio: false },
+            budget: serde_saphyr::budget! {
+                enforce_alias_anchor_ratio: false,
+                max_total_scalar_bytes: minfs_input::small_file::MAX_BYTES as usize,
+            },
+            alias_limits: serde_saphyr::alias_limits! { max_total_replayed_events: MAX_EXPANDED },
         };
         serde_saphyr::from_str_with_options(&self.text, options).map_err(|error| {
             let why = error.render_with_formatter(&serde_saphyr::UserMessageFormatter);
@@ -239,6 +257,27 @@ mod tests {
             "uid: wrong (line 4)"
         );
         assert_eq!(document.line("users.anna.missing"), Some(2));
+    }
+
+    #[test]
+    fn aliases_cannot_multiply_a_small_text() {
+        let mut nested = "a0: &a0 [x, x, x, x, x, x, x, x, x]\n".to_owned();
+        for level in 1..6 {
+            nested += &format!(
+                "a{level}: &a{level} [{}]\n",
+                format!("*a{}, ", level - 1).repeat(9)
+            );
+        }
+        let long = format!("[&a {}{}]", "x".repeat(1 << 20), ", *a".repeat(20));
+        for text in [nested, long] {
+            assert!(Document::new(&text).value().is_err(), "{text:.40}");
+        }
+    }
+
+    #[test]
+    fn a_long_key_is_not_repeated_for_all_its_items() {
+        let text = format!("? {}\n: [{}]", "k".repeat(1 << 16), "x, ".repeat(1 << 16));
+        assert!(Document::new(&text).fields.is_empty());
     }
 
     #[test]

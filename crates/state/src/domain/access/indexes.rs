@@ -64,16 +64,20 @@ pub(super) fn replace_user<T: Tables>(
     }
 }
 
-/// Removes the key `id` of the user `name`, if it exists. A restore calls this before the cluster starts.
+/// Changes the record of the user `name`, if it exists. A restore calls this before the cluster starts.
 ///
 /// # Errors
 /// Fails if the tables cannot be read or written.
-pub fn remove_key<T: Tables>(tables: &mut T, name: &str, id: &str) -> Result<(), T::Error> {
+pub fn edit_user<T: Tables>(
+    tables: &mut T,
+    name: &str,
+    edit: impl FnOnce(&mut User),
+) -> Result<(), T::Error> {
     let Some(old) = tables.user(name)? else {
         return Ok(());
     };
     let mut new = old.clone();
-    new.keys.retain(|key| key.id != id);
+    edit(&mut new);
     replace_user(tables, name, Some(&old), Some(&new))
 }
 

@@ -121,6 +121,19 @@ pub(crate) fn change<T: Tables>(
     Ok(Ok(Outcome::Changed))
 }
 
+/// Deletes the user or person `name` as `minfs user delete` does, unless that command would be refused. A restore calls
+/// this before the cluster starts.
+///
+/// # Errors
+/// Fails if the tables cannot be read or written.
+pub fn delete<T: Tables>(tables: &mut T, now_ms: i64, name: &str) -> Result<(), T::Error> {
+    let op = UserOp {
+        user: name.to_owned(),
+        change: UserChange::Delete,
+    };
+    change(tables, now_ms, Access::EVERYTHING, &op, |_, _| Ok(None)).map(drop)
+}
+
 /// Returns the number of keys at which `change` can add no further one. The keys that single sign-on needs come on top of
 /// the limit. Otherwise a user with the maximum number of keys could not sign in.
 fn max_keys(format: u32, user: &User, change: &UserChange) -> usize {

@@ -11,12 +11,14 @@ use minfs_proto::ids::ServerId;
 use super::pieces::split_before;
 use super::replicas::replicas_of;
 use crate::domain::command::{Applied, Outcome, Refusal};
-use crate::domain::state::{BlockRun, Erasure, Storage};
+use crate::domain::formats::WITH_CODED_FACTORS;
+use crate::domain::state::{BlockRun, Counters, Erasure, Storage};
 use crate::domain::tables::Tables;
 
 pub(crate) fn set_erasure<T: Tables>(tables: &mut T, erasure: Option<Erasure>) -> Result<Applied, T::Error> {
     let mut counters = tables.counters()?;
-    counters.erasure = erasure;
+    let later_factors = counters.erasure.map_or(0, |before| before.later_factors);
+    counters.erasure = erasure.map(|new| Erasure { later_factors, ..new });
     tables.put_counters(counters)?;
     Ok(Ok(Outcome::Changed))
 }
@@ -44,10 +46,24 @@ pub(crate) fn set_storage<T: Tables>(tables: &mut T, runs: &[BlockRun]) -> Resul
             tables.put_run(&used)?;
             tables.remove_moved(new.first, new.count)?;
         }
-        counters.coded_below = counters.coded_below.max(new.scheme.map_or(0, |_| end));
+        note_coded(&mut counters, new);
     }
     tables.put_counters(counters)?;
     Ok(Ok(Outcome::ReplicaMoved))
+}
+
+/// Records in `counters` that the blocks of `run` are erasure-coded, if they are. They then stay so when the default
+/// replication factor changes.
+pub(crate) fn note_coded(counters: &mut Counters, run: &BlockRun) {
+    if run.scheme.is_none() {
+        return;
+    }
+    counters.coded_below = counters.coded_below.max(run.first.0 + run.count);
+    if counters.format >= WITH_CODED_FACTORS
+        && let Some(erasure) = &mut counters.erasure
+    {
+        erasure.keep_covering(run.replication);
+    }
 }
 
 /// Replaces the DataServer of one shard in its block's record.
@@ -75,4 +91,52 @@ pub(crate) fn move_shard<T: Tables>(
     }
     tables.put_moved(block, &holders)?;
     Ok(Ok(Outcome::ReplicaMoved))
+}
+
+#[cfg(test)]
+mod tests {
+    use minfs_proto::ids::BlockId;
+    use prost::Message;
+
+    use super::*;
+    use crate::encoding::{erasure_from_proto, erasure_to_proto};
+
+    /// Returns the setting after blocks were erasure-coded under the default 4, when it had been chosen under 3.
+    fn after_a_new_default(format: u32) -> Erasure {
+        let scheme = "4+2".parse().unwrap();
+        let mut counters = Counters {
+            format,
+            erasure: Some(Erasure::new(scheme, 3)),
+            ..Counters::default()
+        };
+        let run = BlockRun {
+            scheme: Some(scheme),
+            first: BlockId(1),
+            count: 1,
+            block_size: 1 << 20,
+            replication: 4,
+            servers: (1..=6).map(ServerId).collect(),
+        };
+        note_coded(&mut counters, &run);
+        counters.erasure.unwrap()
+    }
+
+    #[test]
+    fn blocks_stay_coded_however_often_the_default_changes() {
+        let covered =
+            |format| Vec::from_iter((1..=32).filter(|it| after_a_new_default(format).covers(*it, 2)));
+        assert_eq!(covered(WITH_CODED_FACTORS), [2, 3, 4]);
+        assert_eq!(covered(WITH_CODED_FACTORS - 1), [2, 3]);
+    }
+
+    #[test]
+    fn the_bytes_of_the_later_factors_do_not_change() {
+        let erasure = Some(after_a_new_default(WITH_CODED_FACTORS));
+        // 1 scheme, 2 replication, 3 later_factors
+        assert_eq!(
+            erasure_to_proto(erasure).encode_to_vec(),
+            b"\x08\x42\x10\x03\x18\x08"
+        );
+        assert_eq!(erasure_from_proto(erasure_to_proto(erasure)).unwrap(), erasure);
+    }
 }

@@ -226,9 +226,7 @@ pub(crate) fn next_run<T: ReadTables>(
 pub(crate) fn take_numbers<T: Tables>(tables: &mut T, run: &BlockRun) -> Result<(), T::Error> {
     let mut counters = tables.counters()?;
     counters.next_block = run.first.0 + run.count;
-    if run.scheme.is_some() {
-        counters.coded_below = counters.next_block;
-    }
+    crate::domain::blocks::coding::note_coded(&mut counters, run);
     tables.put_counters(counters)
 }
 

@@ -37,6 +37,35 @@ pub struct Erasure {
     /// Blocks with this replication factor are erasure-coded. It is the default factor at the time when the scheme was
     /// set, so a later change of the default does not convert these blocks back.
     pub replication: u32,
+    /// The later defaults under which blocks were erasure-coded. Bit `n - 1` stands for the factor `n`.
+    pub later_factors: u32,
+}
+
+impl Erasure {
+    /// Returns the setting for a `scheme` that is chosen while the default factor is `replication`.
+    pub fn new(scheme: Scheme, replication: u32) -> Erasure {
+        Erasure {
+            scheme,
+            replication,
+            later_factors: 0,
+        }
+    }
+
+    fn bit_of(factor: u32) -> u32 {
+        1u32.checked_shl(factor.wrapping_sub(1)).unwrap_or(0)
+    }
+
+    /// Returns whether blocks with the replication factor `factor` are erasure-coded while the default is `default`.
+    pub fn covers(self, factor: u32, default: u32) -> bool {
+        factor == default || factor == self.replication || self.later_factors & Erasure::bit_of(factor) != 0
+    }
+
+    /// Makes the setting cover `factor` under every default.
+    pub fn keep_covering(&mut self, factor: u32) {
+        if factor != self.replication {
+            self.later_factors |= Erasure::bit_of(factor);
+        }
+    }
 }
 
 /// A [`BlockRun`] that belongs to a file or to an open write, as opposed to garbage. The key of the record is the run's

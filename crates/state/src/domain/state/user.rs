@@ -87,6 +87,9 @@ pub enum Index {
     Follower = 10,
     /// From `USER/` to the only record of that user's `s3_actions`, with a line `BUCKET ACTIONS` for each bucket.
     S3Actions = 11,
+    /// From the cluster id of a restored epoch to the state that it began with. Only a restore writes and reads these
+    /// entries.
+    Origin = 12,
 }
 
 /// A stored set of rules of single sign-on.

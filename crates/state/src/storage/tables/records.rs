@@ -10,10 +10,12 @@ use heed::types::Bytes;
 use heed::{Env, RoRange, RoTxn, WithoutTls};
 use minfs_proto::cluster::state_hash::{CONTENTS, REMOVED, Record, StateHash, record_hash};
 use minfs_proto::ids::{BlockId, ServerId};
+use minfs_proto::raft::PersonRecord;
 
+use super::access::{index_key, person_key};
 use super::hashed_txn::{HashedTxn, Table};
 use super::{COUNTERS, Layout, StateView, USERS, decode_counters};
-use crate::domain::state::{Storage, UsedRun, User};
+use crate::domain::state::{Index, Storage, UsedRun, User};
 use crate::domain::tables::ReadTables;
 use crate::storage::journal::Excerpt;
 use crate::storage::{StorageError, codec};
@@ -244,6 +246,24 @@ pub fn stored_user((table, key, value): Record<'_>) -> Result<Option<User>, Stor
     let name = key.strip_prefix(USERS.as_bytes()).filter(|_| table == META);
     name.map(|name| codec::decode_user(&String::from_utf8_lossy(name), value))
         .transpose()
+}
+
+/// Returns the person of single sign-on that the record describes, or `None` for any other record.
+///
+/// # Errors
+/// The record cannot be decoded.
+pub fn stored_person((table, key, value): Record<'_>) -> Result<Option<PersonRecord>, StorageError> {
+    let is_person = table == META && key.starts_with(&person_key(""));
+    is_person.then(|| codec::decode("person", value)).transpose()
+}
+
+/// Returns the key and the value of the record if it is an entry of `index`.
+pub fn stored_entry(index: Index, (table, key, value): Record<'_>) -> Option<(&str, &str)> {
+    if table != META {
+        return None;
+    }
+    let key = key.strip_prefix(&index_key(index, "")[..])?;
+    Some((str::from_utf8(key).ok()?, str::from_utf8(value).ok()?))
 }
 
 /// Evidence in the state that the operator wants encryption at rest. The variants are ordered from weaker to stricter.

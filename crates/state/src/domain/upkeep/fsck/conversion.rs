@@ -36,7 +36,7 @@ pub struct Policy {
     /// The erasure coding setting that the operator has chosen, or `None` if erasure coding is off.
     pub erasure: Option<Erasure>,
     /// The setting `cluster.default_replication`. A file is erasure-coded if its replication factor equals this value
-    /// or the factor in `erasure`.
+    /// or a factor in `erasure`.
     pub replication: u32,
     /// The leader's clock, Unix milliseconds.
     pub now_ms: i64,
@@ -91,7 +91,7 @@ impl Conversion {
         let run = &used.run;
         let wanted = policy
             .erasure
-            .filter(|it| [it.replication, policy.replication].contains(&run.replication))
+            .filter(|it| it.covers(run.replication, policy.replication))
             .map(|it| it.scheme);
         if wanted == run.scheme {
             return None;

@@ -554,10 +554,7 @@ fn upkeep() -> Vec<(UpkeepOp, Vec<u8>)> {
             b"\xd2\x04\x0d\x08\x03\x12\x09\x0a\x01a\x12\x01b\x1a\x01c".to_vec(),
         ),
         (
-            UpkeepOp::SetErasure("4+2".parse().ok().map(|scheme| Erasure {
-                scheme,
-                replication: 3,
-            })),
+            UpkeepOp::SetErasure("4+2".parse().ok().map(|scheme| Erasure::new(scheme, 3))),
             // 71 set_erasure { 1 scheme, 2 replication }
             b"\xba\x04\x04\x08\x42\x10\x03".to_vec(),
         ),
