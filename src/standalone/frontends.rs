@@ -106,15 +106,8 @@ impl<'a> Frontends<'a> {
         let https = startup.https.clone();
         let s3_url = s3.url(scheme, host, &https)?;
         let certified_host = s3.certified_host(&https).filter(|_| host.is_none());
-        if let Some(name) = certified_host
-            .as_ref()
-            .filter(|name| s3_address.ip().is_loopback() && **name != s3_address.ip().to_string())
-        {
-            say(&format!(
-                "the certificate is for {name}, but S3 listens only on this machine: let that name resolve to {}, or pass --s3 :{}",
-                s3_address.ip(),
-                s3_address.port()
-            ));
+        if let Some(name) = &certified_host {
+            warn_of_local_port(name, s3_address);
         }
         let monitoring = monitoring::listen(monitoring_port, s3_address).await?;
         let monitored_at = monitoring.as_ref().map(ports::local_address).transpose()?;
@@ -221,5 +214,16 @@ impl<'a> Frontends<'a> {
         drop(stop);
         let gateway = timeout(REQUESTS_END_WITHIN, join(gateway, OptionFuture::from(console)));
         Ok(join(mount.stop(REQUESTS_END_WITHIN), gateway).await.0)
+    }
+}
+
+/// Tells the operator if the host `name` in the printed URLs may not lead to S3, because S3 listens only on loopback.
+fn warn_of_local_port(name: &str, s3: std::net::SocketAddr) {
+    let ip = s3.ip();
+    if ip.is_loopback() && name.trim_matches(['[', ']']) != ip.to_string() {
+        say(&format!(
+            "the certificate is for {name}, but S3 listens only on this machine: let that name resolve to {ip}, or pass --s3 :{}",
+            s3.port()
+        ));
     }
 }

@@ -272,7 +272,10 @@ async fn run_command(
         Command::InitCluster(init) => init.run(out),
         Command::ReplaceDisk(replace) => replace.run(out),
         Command::Encrypt(encrypt) => encrypt.run(out).await,
-        Command::Ready(ready) => ready.run(out, &connection, environment).await,
+        Command::Ready(ready) => {
+            let client = ready.client(&connection, environment).await;
+            ready.run(client.as_ref(), out, connection.timeout).await
+        }
         Command::Connect(connect) => connect.run(out, &connection, environment).await,
         Command::Profile(command) => profile::run(out, command, &connection, environment),
         Command::Completions(completions) => {

@@ -103,7 +103,7 @@ impl Session {
             Command::Leader => cluster::leader(client, out).await,
             Command::Security(command) => security::run(out, command).await,
             Command::InitCluster(init) => init.run(out),
-            Command::Ready(ready) => ready.run(out, None).await,
+            Command::Ready(ready) => ready.run(Some(client), out, None).await,
             Command::Encrypt(_)
             | Command::Connect(_)
             | Command::Profile(_)

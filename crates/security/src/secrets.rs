@@ -5,7 +5,6 @@
 //! `secrets.key` in `security.dir`, which is the same on all MetaServers, and is not part of the state. Only an encrypted
 //! backup includes that file.
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -136,8 +135,8 @@ mod tests {
     fn a_secret_is_decrypted_with_the_same_key_and_for_the_same_owner_only() {
         let [dir, other] = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
         assert!(Secrets::open(dir.path()).unwrap().is_none());
-        fs::write(dir.path().join(Secrets::FILE), [1; KEY_LEN]).unwrap();
-        fs::write(other.path().join(Secrets::FILE), [2; KEY_LEN]).unwrap();
+        std::fs::write(dir.path().join(Secrets::FILE), [1; KEY_LEN]).unwrap();
+        std::fs::write(other.path().join(Secrets::FILE), [2; KEY_LEN]).unwrap();
         let secrets = Secrets::open(dir.path()).unwrap().unwrap();
         let sealed = secrets.seal("anna/K1", "correct horse").unwrap();
         assert!(!sealed.windows(5).any(|part| part == b"horse"));
@@ -156,7 +155,7 @@ mod tests {
     #[test]
     fn a_file_of_another_length_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join(Secrets::FILE), b"short").unwrap();
+        std::fs::write(dir.path().join(Secrets::FILE), b"short").unwrap();
         let error = Secrets::open(dir.path()).unwrap_err().to_string();
         assert!(
             error.ends_with("must have 32 bytes, has 5: copy it from another MetaServer"),

@@ -48,8 +48,6 @@ pub struct GatewaySettings {
     pub config_text: String,
     /// How the data directory is encrypted.
     pub at_rest: minfs_daemon::at_rest::AtRest,
-    /// `cluster.min_write_replicas`.
-    pub min_write_replicas: u32,
     /// For how long after this node's start the other servers of the site may still be starting.
     pub starting_time: Duration,
     /// The largest file, in bytes.

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use minfs_backup::records::{Record, Records};
+use minfs_backup::records::Records;
 use minfs_backup::{BackupLocation, Error, Manifest};
+use minfs_proto::cluster::state_hash::Record;
 use minfs_proto::limits::is_membership_key;
 use minfs_proto::sign_on::person_of;
 

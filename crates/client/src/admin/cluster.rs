@@ -1,6 +1,6 @@
 //! Administrative operations: inspecting and changing the cluster's servers, replication and background upkeep.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use minfs_proto::admin::OfferBlocksRequest;
@@ -15,9 +15,8 @@ use minfs_proto::admin::{
 };
 use minfs_proto::data::shards::Scheme;
 use minfs_proto::dfs::{
-    ClusterInfo, DataServerMsg, GetClusterInfoRequest, GetLeaderRequest, GetLeaderResponse,
-    GetReplicationInfoRequest, GetReplicationInfoResponse, HeartbeatRequest, HeartbeatResponse,
-    MetaServerMsg,
+    ClusterInfo, GetClusterInfoRequest, GetLeaderRequest, GetLeaderResponse, GetReplicationInfoRequest,
+    GetReplicationInfoResponse, HeartbeatRequest, HeartbeatResponse, MetaServerMsg,
 };
 use minfs_proto::v1::Block;
 use tonic::{Response, Status};

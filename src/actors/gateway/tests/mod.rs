@@ -536,7 +536,6 @@ fn settings(name: &str, addr: SocketAddr) -> GatewaySettings {
         member_since_ms: 0,
         history_keep: Duration::ZERO,
         port_beside: None,
-        min_write_replicas: 2,
         starting_time: Duration::ZERO,
         security: Default::default(),
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use minfs_client::Source;
+use minfs_client::Client;
 use minfs_client::proto::admin::GetNodeStatusResponse;
 use minfs_daemon::monitoring::PORT_OFFSET;
 use minfs_daemon::settings::addresses::{self, Typed, parse_listen, parse_server};
@@ -31,20 +31,11 @@ pub(crate) struct Ready {
 /// How long the MetaServer may take to say where the monitoring port is.
 const ASKED_WITHIN: Duration = Duration::from_secs(1);
 
-/// Returns the address and the status of the `minfs server` on this machine that other commands would use.
-async fn local_server(
-    connection: &Connection,
-    environment: &Environment,
-) -> Option<(String, GetNodeStatusResponse)> {
-    let profile = connection.settings(environment).ok()?;
-    let Source::Servers(servers) = profile.source().ok()? else {
-        return None;
-    };
-    let address = servers
-        .into_iter()
-        .find(|it| HostPort::split(it).is_some_and(|it| it.is_loopback()))?;
-    let client = profile.connect(environment).await.ok()?;
-    let status = client.node_status(&address, ASKED_WITHIN).await.ok()?;
+/// Returns the address and the status of the MetaServer on this machine that `client` uses.
+async fn local_server(client: Option<&Client>) -> Option<(String, GetNodeStatusResponse)> {
+    let is_local = |address: &String| HostPort::split(address).is_some_and(|it| it.is_loopback());
+    let address = client?.addresses().into_iter().find(is_local)?;
+    let status = client?.node_status(&address, ASKED_WITHIN).await.ok()?;
     Some((address, status))
 }
 
@@ -64,14 +55,14 @@ impl Ready {
     /// Returns the address that was asked, and why the server is not ready, if it is not.
     async fn check(
         &self,
-        connection: &Connection,
-        environment: &Environment,
+        client: Option<&Client>,
+        limit: Duration,
     ) -> Result<(String, Option<String>), Failure> {
         let mut address = self.address().map_err(Failure::Usage)?;
         // The container image sets MINFS_S3 to the default port, and --s3 overrides that.
         let is_default =
             self.address.is_none() && address.ends_with(&format!(":{}", addresses::S3 + PORT_OFFSET));
-        if is_default && let Some((server, status)) = local_server(connection, environment).await {
+        if is_default && let Some((server, status)) = local_server(client).await {
             let condition = status.condition.unwrap_or_default();
             if condition.is_starting {
                 return Ok((server, Some("it is starting".to_owned())));
@@ -85,17 +76,26 @@ impl Ready {
                 None => {}
             }
         }
-        let why = obstacle_at(&address, connection.timeout.unwrap_or(WITHIN)).await;
+        let why = obstacle_at(&address, limit).await;
         Ok((address, why))
+    }
+
+    /// Returns a client that can ask for the monitoring port, if the command needs one and the settings allow it.
+    pub(crate) async fn client(&self, connection: &Connection, environment: &Environment) -> Option<Client> {
+        let profile = connection.settings(environment).ok()?;
+        if self.address.is_some() || profile.etcd.is_some() {
+            return None;
+        }
+        profile.connect(environment).await.ok()
     }
 
     pub(crate) async fn run(
         &self,
+        client: Option<&Client>,
         out: &mut Output,
-        connection: &Connection,
-        environment: &Environment,
+        limit: Option<Duration>,
     ) -> Result<Exit, Failure> {
-        let (address, why) = self.check(connection, environment).await?;
+        let (address, why) = self.check(client, limit.unwrap_or(WITHIN)).await?;
         match (out.json(), &why) {
             (true, _) => out.document(&json!({"address": address, "ready": why.is_none(), "why": why})),
             (false, None) => out.summary(format!("{address} is ready")),

@@ -18,7 +18,7 @@ fn is_misread(word: &str) -> bool {
 fn suspect_from(text: &str) -> Option<usize> {
     Parser::new_from_str(text).find_map(|parsed| match parsed {
         Ok((Event::Scalar { value, style, .. }, span)) => {
-            (style == ScalarStyle::Plain && is_misread(&value)).then(|| span.start.line())
+            (matches!(style, ScalarStyle::Plain { .. }) && is_misread(&value)).then(|| span.start.line())
         }
         Ok(_) => None,
         Err(_) => Some(1),

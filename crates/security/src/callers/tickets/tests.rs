@@ -6,7 +6,7 @@ use super::*;
 
 fn office(secret: u8) -> TicketOffice {
     let dir = tempfile::tempdir().unwrap();
-    fs::write(dir.path().join(SECRET), [secret; SECRET_BYTES]).unwrap();
+    std::fs::write(dir.path().join(SECRET), [secret; SECRET_BYTES]).unwrap();
     TicketOffice::open(dir.path(), &[]).unwrap()
 }
 
