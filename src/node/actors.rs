@@ -416,7 +416,7 @@ fn gateway_settings(core: &Core) -> GatewaySettings {
         block_size: config.scheduler.block_size,
         member_since_ms: core.identity.written_ms().unwrap_or_else(|| core.clock.unix_ms()),
         history_keep: config.history.keep,
-        starting_time: std::time::Duration::from_secs(10),
+        starting_time: Duration::from_secs(10),
         port_beside: core.is_standalone.then_some(addresses::data_port_beside),
         security: core.security.clone(),
     }
