@@ -5,7 +5,7 @@ use std::path::Path;
 
 use tempfile::TempDir;
 
-use super::{Operator, bundles, files_in, size_of, text};
+use super::{Operator, files_in, size_of, text};
 use crate::single_server::standalone::{Standalone, turn};
 use crate::support::process::Running;
 use crate::support::wait::eventually;
@@ -56,7 +56,9 @@ async fn a_follower_replaces_what_somebody_has_deleted_from_its_copy() {
     fs::remove_file(step().unwrap()).unwrap();
     has_backups(2).await;
     assert_eq!(operator.extracted(0, text(vault), "/home"), files);
-    fs::remove_file(&bundles(vault)[0]).unwrap();
+    let mut objects = files_in(&vault.join("content")).into_iter();
+    let bundle = objects.find(|it| it.metadata().unwrap().len() > 300_000);
+    fs::remove_file(bundle.unwrap()).unwrap();
     has_backups(3).await;
     assert_eq!(operator.extracted(0, text(vault), "/home"), files);
 }

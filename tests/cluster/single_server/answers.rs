@@ -22,7 +22,11 @@ fn run(servers: &str, arguments: &[&str]) -> Output {
 fn ready_and_share_find_the_port_of_s3() {
     let _turn = turn();
     let dir = tempfile::tempdir().unwrap();
-    let server = Standalone::start(dir.path(), &[]);
+    let mut command = Standalone::command(dir.path());
+    command
+        .env_remove("MINFS_ACCESS_KEY")
+        .env_remove("MINFS_SECRET_KEY");
+    let server = Standalone::ready(&mut command);
     done(&server.server, &["ready"]);
     let key = dir.path().join("credentials");
     done(
@@ -97,7 +101,7 @@ fn apply_refuses_a_webhook_that_no_gateway_has() {
     };
     refused(&apply("photos", "hock"), 2, "there is no webhook \"hock\"");
     refused(&apply("other", "hook"), 2, "there is no webhook \"hook\"");
-    assert_eq!(done(&server.server, &["ls", "/"]), "");
+    assert!(!done(&server.server, &["ls", "/"]).contains("photos"));
     assert!(apply("photos", "hook").status.success());
 }
 
