@@ -260,7 +260,11 @@ class Events(unittest.TestCase):
         self.assertEqual(stored, [rule() | {"Id": "rule-1"}, rule("dead") | {"Id": "rule-2"}])
         applied = self.site.attempt("apply", saved("buckets: {other: {notifications: [{target: hook}]}}"))
         self.assertEqual(applied.returncode, 2)
-        # A copy of a bucket has its rules, so the sender must refuse, too.
+        # A renamed bucket keeps its rules, so the sender must refuse, too.
+        self.s3.delete_bucket(Bucket="other")
+        self.s3.create_bucket(Bucket=f"{bucket}-moved")
+        notify(self.s3, f"{bucket}-moved", rule())
+        self.site.minfs("mv", f"/{bucket}-moved", "/other")
         self.site.minfs("cp", "-r", f"minfs:/{bucket}", "minfs:/b-copy")
         for name in ("other", "b-copy", bucket):
             self.site.put(f"/{name}/a", "a")
@@ -269,7 +273,7 @@ class Events(unittest.TestCase):
         # Rules are compared with the targets at the start, and then once a minute.
         self.site.stop()
         self.site.start()
-        servers.until("the rule is a problem", lambda: b"bucket b-copy go nowhere" in self.site.attempt("cluster").stdout)
+        servers.until("the rule is a problem", lambda: b"bucket other go nowhere" in self.site.attempt("cluster").stdout)
 
     def test_a_restore_from_a_backup_is_told_as_a_loss(self):
         bucket, site, place = self.bucket(rule()), self.site, servers.local_tree({})
