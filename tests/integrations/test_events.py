@@ -269,8 +269,13 @@ class Events(unittest.TestCase):
             self.assertEqual(code_of(lambda name=name, wrong=wrong: notify(self.s3, name, wrong)), "InvalidArgument")
         stored = self.s3.get_bucket_notification_configuration(Bucket=bucket)["QueueConfigurations"]
         self.assertEqual(stored, [rule() | {"Id": "rule-1"}, rule("dead") | {"Id": "rule-2"}])
-        # The command does not know the targets, so the sender must refuse.
-        self.site.minfs("apply", saved("buckets: {other: {notifications: [{target: hook}]}}"))
+        applied = self.site.attempt("apply", saved("buckets: {other: {notifications: [{target: hook}]}}"))
+        self.assertEqual(applied.returncode, 2)
+        # A renamed bucket keeps its rules, so the sender must refuse, too.
+        self.s3.delete_bucket(Bucket="other")
+        self.s3.create_bucket(Bucket=f"{bucket}-moved")
+        notify(self.s3, f"{bucket}-moved", rule())
+        self.site.minfs("mv", f"/{bucket}-moved", "/other")
         self.site.minfs("cp", "-r", f"minfs:/{bucket}", "minfs:/b-copy")
         for name in ("other", "b-copy", bucket):
             self.site.put(f"/{name}/a", "a")

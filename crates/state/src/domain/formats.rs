@@ -213,3 +213,6 @@ pub const WITH_LAPSING_TOKENS: u32 = 18;
 pub const WITH_RETIRED_UIDS: u32 = 18;
 /// The state records the sessions of the console that were signed out.
 pub const WITH_SIGN_OUTS: u32 = 18;
+
+/// The state records each default replication factor under which blocks were erasure-coded.
+pub const WITH_CODED_FACTORS: u32 = 18;

@@ -93,6 +93,9 @@ pub enum Index {
     RetiredUid = 21,
     /// From the hash of a user's name to the only record of that user's sign-outs from the console.
     SignOuts = 22,
+    /// From the cluster id of a restored epoch to the state that it began with. Only a restore writes and reads these
+    /// entries.
+    Origin = 12,
 }
 
 /// A stored set of rules of single sign-on.
