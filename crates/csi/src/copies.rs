@@ -207,7 +207,8 @@ impl Copies {
             replaces: false,
             merges: false,
         };
-        let plan = Plan::new(&client.at(at), from.as_str(), to.as_str(), mode);
+        let mut plan = Plan::new(&client.at(at), from.as_str(), to.as_str(), mode);
+        plan.keeps_owners = true;
         plan.apply(|_| ())
             .await
             .and_then(|summary| summary.into_result())

@@ -434,7 +434,9 @@ pub fn recall<S: StoreMut>(store: &mut S, by: By, (directory, need): (u64, Need)
     let holders = rows::<_, u64>(store, (obstacle(need), directory), usize::MAX)?;
     for &(holder, number) in &holders {
         let of_recall = (RECALL, holder, number);
-        let is_soft = number != 0 && need == Need::Flush && get::<_, Recall>(store, of_recall)?.is_soft;
+        let is_soft = number != 0
+            && matches!(need, Need::Read | Need::Flush)
+            && get::<_, Recall>(store, of_recall)?.is_soft;
         if is_soft {
             store.set(of_recall, None)?;
         }
@@ -445,10 +447,14 @@ pub fn recall<S: StoreMut>(store: &mut S, by: By, (directory, need): (u64, Need)
     Ok(holders.len())
 }
 
-/// Returns whether a write lease at or below `directory` is still worth waiting for: it has not been recalled yet, or
-/// was recalled less than [`SOFT_MS`] ago.
-pub fn may_return<S: Store>(store: &S, now_ms: i64, directory: u64) -> Result<bool, S::Error> {
-    for (holder, number) in rows::<_, u64>(store, (obstacle(Need::Flush), directory), usize::MAX)? {
+/// Returns whether a lease that conflicts with `need` is still worth waiting for: it has not been recalled yet, or was
+/// recalled less than [`SOFT_MS`] ago.
+pub fn may_return<S: Store>(
+    store: &S,
+    now_ms: i64,
+    (directory, need): (u64, Need),
+) -> Result<bool, S::Error> {
+    for (holder, number) in rows::<_, u64>(store, (obstacle(need), directory), usize::MAX)? {
         let since_ms = get::<_, Recall>(store, (RECALL, holder, number))?.since_ms;
         if since_ms.is_none_or(|since_ms| (now_ms - since_ms).abs() < SOFT_MS) {
             return Ok(true);
@@ -457,13 +463,18 @@ pub fn may_return<S: Store>(store: &S, now_ms: i64, directory: u64) -> Result<bo
     Ok(false)
 }
 
-/// Recalls the write leases at and below `directory`, and starts a back-off against new ones. The recall is soft: a
-/// mount that does not answer keeps its leases and its session.
-pub fn recall_softly<S: StoreMut>(store: &mut S, now_ms: i64, directory: u64) -> Result<(), S::Error> {
-    let need = (directory, Need::Flush);
+/// Recalls the write leases that conflict with `need`, which is a read or a flush, and starts a back-off against new
+/// ones. The recall is soft: a mount that does not answer keeps its leases and its session.
+pub fn recall_softly<S: StoreMut>(store: &mut S, now_ms: i64, need: (u64, Need)) -> Result<(), S::Error> {
+    let directory = need.0;
     let by = By { session: 0, now_ms };
     let mut longer = backoff(store, by, need)?.unwrap_or_default();
     longer.until_ms = longer.until_ms.max(now_ms + BACKOFF_MS.0);
+    if need.1 == Need::Read {
+        // The reader is a visitor, from whose back-off no mount is exempt.
+        longer.except = 0;
+        turns::recalled(store, by, directory)?;
+    }
     put(store, slot(need), &longer)?;
     for (holder, number) in rows::<_, u64>(store, (obstacle(need.1), directory), usize::MAX)? {
         if number == 0 {

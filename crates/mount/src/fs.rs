@@ -1,10 +1,10 @@
 //! The state of one mount, which all requests share.
 //!
 //! Invariant: none of these mutexes is held across an `await`. To avoid deadlocks, lock them in this order: `files`,
-//! the state of one file, `prefetcher` or `losses`, and finally `leases` or `inodes`.
+//! the state of one file, `prefetcher` or `losses`, `leases`, and finally `inodes`.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use fuser::Errno;
@@ -17,6 +17,7 @@ use tokio::sync::Semaphore;
 use crate::Options;
 use crate::attributes::owners::Owners;
 use crate::attributes::probe::Probes;
+use crate::attributes::rights::Rights;
 use crate::errno::Result;
 use crate::file::{File, MAX_BUFFERED, OpenFile, Prefetcher, Unlimited};
 use crate::inodes::{Address, ChildName, InodeKind, Inodes, ROOT, Tree};
@@ -33,6 +34,11 @@ use crate::servers::sessions::Sessions;
 
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Returns whether `client` acts as a user, whose rights may be limited.
+pub(crate) fn has_user(client: &Client) -> bool {
+    client.options().token.is_some() || client.options().tls.identity().is_some()
 }
 
 /// The maximum number of open files that are polled for changes concurrently.
@@ -83,6 +89,12 @@ pub(crate) struct Fs {
     pub(crate) has_own_past: bool,
     /// Whether the mount has the option `ignore_modes`.
     pub(crate) ignores_modes: bool,
+    /// Whether the kernel lets other accounts use the mount, as far as the modes allow.
+    pub(crate) allows_others: bool,
+    /// Whether the root's mode has been changed through this mount. Until then, a personal mount shows 0700.
+    pub(crate) shows_root_mode: AtomicBool,
+    /// Set for a personal mount that shows its user's rights in the modes.
+    pub(crate) rights: Option<Rights>,
     pub(crate) kubelet_limit: Option<KubeletLimit>,
     /// Whether id-mapped bind mounts are allowed. The kernel then does not say who makes a request.
     pub(crate) allows_id_mapping: bool,
@@ -130,10 +142,16 @@ impl Fs {
             Spelling::Original
         };
         let notices = Arc::new(Notices::new(spelling));
+        let ignores_modes = options.has(crate::attributes::owners::IGNORE_MODES);
+        let shows_rights =
+            owners.is_personal() && !ignores_modes && !options.read_only && has_user(transfers.client());
         Self {
             transfers,
             path: options.path.clone(),
-            ignores_modes: options.has(crate::attributes::owners::IGNORE_MODES),
+            ignores_modes,
+            allows_others: options.allow_other,
+            shows_root_mode: AtomicBool::new(false),
+            rights: shows_rights.then(Rights::default),
             has_own_past: options.has(crate::names::past::OWN_PAST),
             kubelet_limit: options.has(FOR_KUBELET).then(KubeletLimit::default),
             allows_id_mapping: options.has(ID_MAPPING) || options.has(FOR_KUBELET),

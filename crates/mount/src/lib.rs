@@ -186,6 +186,7 @@ pub fn mount(
         let config = mount_point::config(&options)?;
         let files = files.with_client(files.client().for_mount());
         let fs = Arc::new(Fs::new(files, &options, owners));
+        fs.leases.fs.get_or_init(|| Arc::downgrade(&fs));
         let mut mounted = Mounted {
             fs: fs.clone(),
             directory: directory.clone(),
@@ -312,11 +313,13 @@ impl Mounted {
     async fn attach(&mut self, config: fuser::Config) -> Result<(), Error> {
         let fs = self.fs.clone();
         let directory = self.directory.clone();
-        if let Ok(path) = std::path::absolute(&directory) {
-            fs.probes.mount_point.get_or_init(|| path);
-        }
         let requests = Requests::new(fs.clone());
-        let attached = spawn_blocking(move || mount_point::attach(requests, &directory, &config)).await;
+        let of_task = fs.clone();
+        let attach = move || {
+            mount_point::attach(requests, &directory, &config)
+                .inspect(|_| of_task.probes.note_mounted(&directory))
+        };
+        let attached = spawn_blocking(attach).await;
         let refused = |error| refused(&self.directory, error);
         let (mut session, abort) = attached.map_err(|died| refused(died.into()))??;
         fs.notices.connect(&session);

@@ -13,7 +13,8 @@ use minfs_proto::ids::{BlockId, ServerId};
 use minfs_proto::raft as pb;
 use prost::Message;
 
-use crate::domain::command::{Command, Op, UpkeepOp};
+use crate::domain::command::{ClientOp, Command, LockAction, MountOp, Op, Purpose, UpkeepOp};
+use crate::domain::formats::{WITH_LOCK_QUEUES, WITH_OWN_COPIES, WITH_SOFT_STATS};
 use crate::domain::state::{BlockRun, Erasure, ServerMode, ServerStatus};
 
 mod buckets;
@@ -104,6 +105,31 @@ fn decode_all<P, T>(
     decode: impl FnMut(P) -> Result<T, DecodeError>,
 ) -> Result<Vec<T>, DecodeError> {
     messages.into_iter().map(decode).collect()
+}
+
+/// Removes from `op` the fields that it can do without, if they are newer than `format`.
+pub fn fit_to_format(op: &mut Op, format: u32) {
+    if let Op::Upkeep(UpkeepOp::RecallLeases { is_soft, .. }) = op {
+        *is_soft &= format >= WITH_SOFT_STATS;
+    }
+    for op in op.client_ops_mut() {
+        if let ClientOp::Copy {
+            purpose: purpose @ Purpose::OwnCopy,
+            ..
+        } = op
+            && format < WITH_OWN_COPIES
+        {
+            *purpose = Purpose::Copy;
+        }
+        if let ClientOp::Mount(MountOp::Lock {
+            action: action @ LockAction::Queue,
+            ..
+        }) = op
+            && format < WITH_LOCK_QUEUES
+        {
+            *action = LockAction::Take;
+        }
+    }
 }
 
 /// Returns the format that the state must have before the leader may propose `command`.

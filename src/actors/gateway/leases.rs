@@ -90,7 +90,7 @@ impl Recaller {
             Ok(!table::may_return(
                 &Leases(view),
                 self.clock.unix_ms(),
-                InodeId::ROOT.0,
+                (InodeId::ROOT.0, Need::Flush),
             )?)
         };
         let until = call.deadline.halfway();
@@ -103,6 +103,34 @@ impl Recaller {
             if self.wait(call, is_done).await.unwrap_or(true) {
                 break;
             }
+        }
+        Ok(())
+    }
+
+    /// Gives the mount that has the write lease on `directory` a moment to return it. A mount that does not answer loses
+    /// nothing.
+    pub async fn ask_for(&self, call: &Call, directory: InodeId) -> Result<(), Failure> {
+        let need = Need::Read;
+        let is_done = |view: &StateView<'_>| {
+            Ok(!table::may_return(
+                &Leases(view),
+                self.clock.unix_ms(),
+                (directory.0, need),
+            )?)
+        };
+        let mut has_ended = self.state.read(is_done)?;
+        while !has_ended {
+            let recall = UpkeepOp::RecallLeases {
+                directories: vec![directory],
+                need,
+                is_soft: true,
+            };
+            let own = Call::within(call.deadline);
+            self.raft_node
+                .propose(&own, recall)
+                .await
+                .map_err(|_| TRY_AGAIN)?;
+            has_ended = self.wait(call, is_done).await?;
         }
         Ok(())
     }
@@ -160,6 +188,7 @@ impl Recaller {
             let recall = UpkeepOp::RecallLeases {
                 directories: directories.clone(),
                 need,
+                is_soft: false,
             };
             // Use a separate call without the client's request id, which is reserved for the client's own command.
             let own = Call::within(call.deadline);

@@ -178,6 +178,14 @@ impl Scanner {
         .await
     }
 
+    /// Recalls the write lease on `directory` softly, with [`Recaller::ask_for`].
+    pub async fn ask_for(&self, call: &Call, directory: InodeId) -> Result<(), Failure> {
+        match &self.recaller {
+            Some(recaller) => recaller.ask_for(call, directory).await,
+            None => Ok(()),
+        }
+    }
+
     async fn scan_small<T>(
         &self,
         call: &Call,

@@ -330,6 +330,7 @@ async fn a_bucket_that_an_interrupted_restore_has_closed_opens_only_without_its_
         replace: false,
         restores: true,
         undeletes: true,
+        is_own: false,
     };
     scene
         .cluster

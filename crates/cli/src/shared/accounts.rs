@@ -1,14 +1,30 @@
-//! Translates between this machine's user and group names and the numeric ids that the cluster stores.
+//! Translates between names and the numeric ids that the cluster stores.
+//!
+//! A uid stands for the MinFS user who has it. Only a uid without such a user is looked up among this machine's accounts,
+//! because it then comes from a mount or from an upload that has kept its owners.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::process::Command;
+
+use minfs_client::Client;
+use minfs_client::proto::admin::FindUsersRequest;
+use minfs_client::proto::limits::MAX_FOUND_USERS;
 
 use super::failure::Failure;
 
-/// The accounts of this machine.
+/// The accounts of this machine, and the MinFS users that have been looked up.
 pub(crate) struct Accounts {
     pub(crate) users: Names,
     pub(crate) groups: Names,
+    owners: HashMap<u32, Owner>,
+}
+
+/// What the cluster says about a uid.
+enum Owner {
+    User(String),
+    NoUser,
+    /// Only an administrator may look up other users.
+    Hidden,
 }
 
 /// A table of names and numeric ids, for either users or groups.
@@ -28,12 +44,61 @@ impl Accounts {
         Self {
             users: read("/etc/passwd", "passwd"),
             groups: read("/etc/group", "group"),
+            owners: HashMap::from([(0, Owner::NoUser)]),
         }
     }
 
-    /// The owner and the group of a file, as `anna:staff`.
+    /// Asks the cluster for the users with these uids. If it gives no answer, the uids are shown as numbers.
+    pub(crate) async fn look_up(&mut self, client: &Client, uids: impl IntoIterator<Item = u32>) {
+        let new = BTreeSet::from_iter(uids.into_iter().filter(|uid| !self.owners.contains_key(uid)));
+        for uids in Vec::from_iter(new).chunks(MAX_FOUND_USERS) {
+            let request = FindUsersRequest {
+                uids: uids.to_vec(),
+                only_names: true,
+                ..FindUsersRequest::default()
+            };
+            let found = client.find_users(request).await.unwrap_or_default();
+            let other = || {
+                if found.sees_all {
+                    Owner::NoUser
+                } else {
+                    Owner::Hidden
+                }
+            };
+            self.owners.extend(uids.iter().map(|uid| (*uid, other())));
+            self.owners.extend(
+                found
+                    .users
+                    .into_iter()
+                    .map(|user| (user.uid, Owner::User(user.name))),
+            );
+        }
+    }
+
+    /// Converts a typed user name or number to a uid. An account of this machine goes before a MinFS user of that name.
+    pub(crate) async fn uid_of(&self, client: &Client, typed: &str) -> Result<u32, Failure> {
+        let unknown = match self.users.number(typed) {
+            Ok(uid) => return Ok(uid),
+            Err(unknown) => unknown,
+        };
+        let request = FindUsersRequest {
+            names: vec![typed.to_owned()],
+            only_names: true,
+            ..FindUsersRequest::default()
+        };
+        let found = client.find_users(request).await.unwrap_or_default();
+        found.users.first().map(|user| user.uid).ok_or(unknown)
+    }
+
+    /// The owner and the group of a file, as `anna:staff`. Call [`Self::look_up`] first.
     pub(crate) fn owner(&self, uid: u32, gid: u32) -> String {
-        format!("{}:{}", self.users.name(uid), self.groups.name(gid))
+        match self.owners.get(&uid) {
+            // A user without groups has her uid as her gid.
+            Some(Owner::User(name)) if gid == uid => format!("{name}:{name}"),
+            Some(Owner::User(name)) => format!("{name}:{gid}"),
+            Some(Owner::NoUser) => format!("{}:{}", self.users.name(uid), self.groups.name(gid)),
+            Some(Owner::Hidden) | None => format!("{uid}:{gid}"),
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Formats files, directories and links for the output of `ls`, `find` and `stat`.
 
-use minfs_client::{Kind, Moment, Node};
+use minfs_client::{Client, Kind, Moment, Node};
 use rustix::fs::{major, minor};
 use serde::Serialize;
 
@@ -144,13 +144,17 @@ impl Printer {
         Self { long }
     }
 
-    pub(crate) fn print(
+    pub(crate) async fn print(
         &mut self,
+        client: &Client,
         out: &mut Output,
         entries: &[ListingRow],
         label: impl Fn(&ListingRow) -> &String,
     ) {
         if let Some((columns, accounts)) = &mut self.long {
+            accounts
+                .look_up(client, Vec::from_iter(entries.iter().map(|entry| entry.uid)))
+                .await;
             columns.fit(entries, accounts);
         }
         for entry in entries {

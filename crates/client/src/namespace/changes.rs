@@ -271,7 +271,8 @@ impl Client {
 
     /// Copies a file, a link, or a directory without its content. The source is read at this client's moment (see
     /// [`Self::at`]). No data is transferred, because the copy shares the blocks of the source. With `replace`, the
-    /// copy may overwrite an existing file.
+    /// copy may overwrite an existing file, whose owner it keeps. A new copy belongs to the calling user, except that
+    /// the administrator's copy keeps the source's owner.
     ///
     /// # Errors
     /// Returns [`Error::NotFound`] if the source is missing, [`Error::AlreadyExists`] if the destination is taken, and
@@ -282,6 +283,7 @@ impl Client {
             at: self.moment().number(),
             to: Some(checked(to)?),
             replace,
+            is_own: true,
             ..Copy::default()
         };
         self.change(Operation::Copy(copy)).await.map(drop)

@@ -315,6 +315,8 @@ pub struct Plan<'a> {
     /// For how long [`Self::apply`] reads each version before it restores that version over a file. A version that cannot
     /// be read then replaces no readable file. The default is zero, and [`Duration::MAX`] reads all of them.
     pub verify_for: Duration,
+    /// Whether a copy keeps the owners of its source, as a restore does. By default, it is owned as with [`Client::copy`].
+    pub keeps_owners: bool,
     client: Client,
     from: TreePath,
     to: TreePath,
@@ -331,6 +333,7 @@ impl Plan<'_> {
             time_limit: None,
             tries: true,
             verify_for: Duration::ZERO,
+            keeps_owners: false,
             client: source.clone(),
             from: from.into(),
             to: to.into(),
@@ -391,6 +394,7 @@ impl Plan<'_> {
             target: target.clone(),
             recursive: true,
         });
+        let keeps_owners = self.keeps_owners || self.restores();
         let copy = Operation::Copy(Copy {
             from: Some(step.from.target.clone()),
             at: at.number(),
@@ -398,6 +402,7 @@ impl Plan<'_> {
             replace: step.action == Action::Replace || matches!(self.mode, Mode::Copy { replaces: true, .. }),
             restores: self.restores(),
             undeletes: self.restores() && may_undelete && !step.is_parent,
+            is_own: !keeps_owners,
         });
         match (step.action, &step.pair) {
             (Action::Keep | Action::Skip, _) => Vec::new(),
@@ -406,8 +411,8 @@ impl Plan<'_> {
             (_, Pair::Both(then, now)) if is_folder(then) => {
                 let mut change = AttributeChange {
                     mode: Some(then.mode),
-                    uid: Some(then.uid),
-                    gid: Some(then.gid),
+                    uid: keeps_owners.then_some(then.uid),
+                    gid: keeps_owners.then_some(then.gid),
                     ..AttributeChange::default()
                 };
                 if self.restores() {

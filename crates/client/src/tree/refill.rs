@@ -27,6 +27,7 @@ pub(super) fn undelete(version: &Version, from: Target, to: Target) -> Operation
         replace: false,
         restores: true,
         undeletes: true,
+        is_own: false,
     })
 }
 

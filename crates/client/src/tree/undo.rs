@@ -214,6 +214,7 @@ async fn undo_save(client: &Client, from: &str, to: &str, verifies: bool) -> Res
         replace: is_in_place,
         restores: is_in_place,
         undeletes: false,
+        is_own: false,
     };
     client
         .change_all(vec![Operation::Require(unchanged), Operation::Copy(copy)])

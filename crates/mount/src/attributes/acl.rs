@@ -85,6 +85,30 @@ impl Acl {
         self.entries.len() > 3
     }
 
+    /// Returns whether the ACL grants the permissions `wanted` to the account `uid`, which is not the owner. `is_in` says
+    /// whether the account is in a group, where `None` is the file's group. See "Access check algorithm" in acl(5).
+    pub(crate) fn permits(&self, uid: u32, is_in: impl Fn(Option<u32>) -> bool, wanted: u8) -> bool {
+        let id = |entry: &[u8; 8]| u32::from_le_bytes([entry[4], entry[5], entry[6], entry[7]]);
+        let [_, mask, others] = self.classes.map(|n| self.entries[n][2]);
+        let grants = |entry: &[u8; 8]| entry[2] & mask & wanted == wanted;
+        if let Some(own) = self
+            .entries
+            .iter()
+            .find(|entry| entry[0] == USER && id(entry) == uid)
+        {
+            return grants(own);
+        }
+        let groups = Vec::from_iter(self.entries.iter().filter(|entry| match entry[0] {
+            OWNING_GROUP => is_in(None),
+            GROUP => is_in(Some(id(entry))),
+            _ => false,
+        }));
+        if groups.is_empty() {
+            return others & wanted == wanted;
+        }
+        groups.into_iter().any(grants)
+    }
+
     fn with_mode(mut self, mode: u32) -> Acl {
         for (n, shift) in self.classes.into_iter().zip([6, 3, 0]) {
             self.entries[n][2] = (mode >> shift & 7) as u8;
@@ -173,6 +197,15 @@ mod tests {
             Acl::of(&node, ACCESS).map(|acl| acl.to_bytes()),
             Some(shared([6, 0, 0]))
         );
+    }
+
+    #[test]
+    fn the_first_class_that_matches_decides() {
+        let acl = Acl::parse(&shared([7, 6, 1])).unwrap();
+        let granted = |uid, is_member| [4, 2, 1].map(|wanted| acl.permits(uid, |_| is_member, wanted));
+        assert_eq!(granted(9, true), [true, true, false]);
+        assert_eq!(granted(8, true), [true, false, false]);
+        assert_eq!(granted(8, false), [false, false, true]);
     }
 
     #[test]

@@ -2,16 +2,16 @@
 
 use std::ffi::OsString;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use fuser::{Errno, FileAttr, FileHandle, INodeNo, TimeOrNow};
+use fuser::{Errno, FileAttr, FileHandle, FileType, INodeNo, TimeOrNow};
 use minfs_client::names::unescape;
-use minfs_client::proto::modes::without_setuid;
 use minfs_client::proto::v1::{Expected, SetInode};
 use minfs_client::{AttributeChange, Node, Operation};
 
-use crate::attributes::xattrs::Setter;
-use crate::attributes::{attr_of, cluster_time, now};
+use crate::attributes::setter::Setter;
+use crate::attributes::{SETGID, SETUID, attr_of, cluster_time, now};
 use crate::errno::{Result, gone};
 use crate::file::{RefreshReason, Resizing};
 use crate::fs::Fs;
@@ -103,44 +103,56 @@ impl Fs {
         number: u64,
         mut changes: Changes,
     ) -> Result<()> {
-        self.owners.keep_stored(number, &mut changes.attributes);
         let AttributeChange { mode, uid, gid, .. } = changes.attributes;
-        let is_chosen = |time| matches!(time, Some(TimeOrNow::SpecificTime(_)));
-        let chooses_time = is_chosen(changes.atime) || is_chosen(changes.mtime);
-        let sets_time = chooses_time || changes.atime.is_some();
-        if changes.size.is_some() && changes.attributes == AttributeChange::default() && !sets_time {
-            return Ok(());
-        }
-        let seen = self.inodes().attr(number).map(|attr| u32::from(attr.perm));
-        let may_clear_setuid = mode.is_some() && mode == seen.map(without_setuid);
+        self.keep_stored(number, &mut changes.attributes)?;
         let is_chown = uid.or(gid).is_some();
-        if is_chown || chooses_time {
-            changes.expected.owner = by.expected_owner(self, number)?;
+        // A truncation comes with the present as its mtime, which the truncation itself has set.
+        let is_of_truncation = changes.size.is_some() && changes.mtime == Some(TimeOrNow::Now);
+        let sets_time = changes.atime.is_some() || changes.mtime.is_some() && !is_of_truncation;
+        let is_touch = [changes.atime, changes.mtime] == [Some(TimeOrNow::Now); 2];
+        if mode.is_none() && !is_chown {
+            if is_touch {
+                return self.touch(by, number, changes).await;
+            }
+            // The kernel also sends an empty request before a write to a setuid file, whose bit the write then clears.
+            if !sets_time {
+                return Ok(());
+            }
         }
-        // On `chown` and truncation, the kernel adds its cached mode without the setuid bit. That is no `chmod`.
-        if !(may_clear_setuid && mode != seen && (is_chown || changes.size.is_some())) {
-            let mut as_given = changes.clone();
-            let set = async {
-                if mode.is_some() {
-                    as_given.expected.owner = by.expected_owner(self, number)?;
-                }
-                self.set_inode(by.pid, number, as_given).await
+        changes.expected.owner = by.expected_owner(self, number)?;
+        let has_bits = |attr: FileAttr| {
+            attr.kind != FileType::Directory && u32::from(attr.perm) & (SETUID | SETGID) != 0
+        };
+        let clears_bits = is_chown && mode.is_none() && self.inodes().attr(number).is_some_and(has_bits);
+        if clears_bits {
+            let change = |node: &Node| {
+                let mut changes = changes.clone();
+                changes.attributes.mode = Some(by.mode_after_change(node));
+                Some(changes)
             };
-            match set.await {
-                // Any writer may clear the setuid bit.
-                Err(Errno::ENODATA | Errno::EPERM) if may_clear_setuid => (),
-                // A failed precondition means that another client has changed the file's owner.
-                Err(Errno::ENODATA) => return Err(Errno::EPERM),
+            return self.set_inode_from(by.pid, number, change).await;
+        }
+        match self.set_inode(by.pid, number, changes).await {
+            // A failed precondition means that another client has changed the file's owner.
+            Err(Errno::ENODATA) => Err(Errno::EPERM),
+            set => set,
+        }
+    }
+
+    /// Sets both times to the present, which the owner and every writer may do.
+    async fn touch(self: &Arc<Self>, by: Setter, number: u64, changes: Changes) -> Result<()> {
+        if let Ok(owner) = by.expected_owner(self, number) {
+            let mut as_owner = changes.clone();
+            as_owner.expected.owner = owner;
+            match self.set_inode(by.pid, number, as_owner).await {
+                Err(Errno::ENODATA) => self.leases.forget(self.inode_of(number)),
                 set => return set,
             }
         }
-        // The kernel's mode may be stale, so derive the new mode from the current one.
-        let change = |node: &Node| {
-            let mut changes = changes.clone();
-            changes.attributes.mode = Some(without_setuid(node.mode));
-            Some(changes)
-        };
-        self.set_inode_from(by.pid, number, change).await
+        if !by.may(self, &self.node(number).await?, 0o2) {
+            return Err(Errno::EACCES);
+        }
+        self.set_inode(by.pid, number, changes).await
     }
 
     /// Returns an inode's current attributes. They are empty for the virtual `.past` directory and its links.
@@ -195,6 +207,7 @@ impl Fs {
             TimeOrNow::SpecificTime(given) => cluster_time(given),
             TimeOrNow::Now => time,
         };
+        let is_chmod_of_root = number == ROOT && changes.attributes.mode.is_some();
         let set = SetInode {
             file: Some(address.handle()),
             attributes: Some(changes.attributes),
@@ -210,6 +223,9 @@ impl Fs {
             .change(pid, Operation::SetInode(set), changes.expected, time, effect)
             .await;
         changed.map_err(gone)?;
+        if is_chmod_of_root {
+            self.shows_root_mode.store(true, Ordering::Relaxed);
+        }
         match self.open_file(number) {
             Some(file) => file.refresh(self, Duration::ZERO).await,
             None => Ok(()),

@@ -4,6 +4,8 @@ pub(crate) mod acl;
 pub(crate) mod metadata;
 pub(crate) mod owners;
 pub(crate) mod probe;
+pub(crate) mod rights;
+pub(crate) mod setter;
 pub(crate) mod xattrs;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -15,6 +17,7 @@ use minfs_client::proto::modes::{CAPABILITY, without_setuid};
 use minfs_client::proto::v1::{Special, Time};
 use minfs_client::{Kind, Moment, Node};
 
+pub(crate) const SETUID: u32 = 0o4000;
 pub(crate) const SETGID: u32 = 0o2000;
 
 /// The `st_blksize` that `stat` reports, from which programs choose their buffer size. It equals the kernel's usual

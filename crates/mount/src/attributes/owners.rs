@@ -3,11 +3,14 @@
 //!
 //! - `map_root` shows the files of uid 0, which the cluster's administrator has, as owned by the mounting account.
 //! - `personal` shows every file as owned by one account, because colleagues have different uids on their machines. The
-//!   mount's root gets the mode 0700, with which the kernel keeps all other accounts out.
+//!   mount's root gets the mode 0700, with which the kernel keeps all other accounts out. After a `chmod` through the
+//!   mount, the root shows its stored mode, as far as that lets nobody in.
 //!
 //! Root mounts the entries in `/etc/fstab`, so those name the account: `map_root=UID` or `personal=ACCOUNT`.
 
-use fuser::FileAttr;
+use std::sync::atomic::Ordering;
+
+use fuser::{Errno, FileAttr, FileType};
 use minfs_client::AttributeChange;
 use nix::unistd::User;
 use rustix::process::{getegid, geteuid};
@@ -81,42 +84,77 @@ impl Owners {
         matches!(self, Owners::Personal(uid, _) if uid != geteuid().as_raw())
     }
 
-    /// Removes from `change` what would store the attributes that a personal mount only pretends. Programs such as
-    /// `cp -p` and vim set the owner that they have read.
-    pub(crate) fn keep_stored(self, number: u64, change: &mut AttributeChange) {
-        if self.is_personal() {
-            change.uid = None;
-            change.gid = None;
-            change.mode = change.mode.filter(|_| number != ROOT);
+    /// Returns the uid that the kernel sees for a file of the owner `stored`.
+    pub(crate) fn shown_uid(self, stored: u32) -> u32 {
+        match self {
+            Owners::MapRoot(..) if stored != 0 => stored,
+            Owners::MapRoot(uid, _) | Owners::Personal(uid, _) => uid,
         }
     }
 }
 
 impl Fs {
-    /// Returns `attr` as the kernel is to see it.
-    pub(crate) fn shown(&self, attr: FileAttr) -> FileAttr {
-        match self.owners {
-            Owners::MapRoot(uid, gid) => FileAttr {
-                uid: if attr.uid == 0 { uid } else { attr.uid },
-                gid: if attr.gid == 0 { gid } else { attr.gid },
-                ..attr
-            },
-            Owners::Personal(uid, gid) => {
-                let perm = if self.number_of(attr.ino.0) == ROOT {
-                    0o700
-                } else if self.ignores_modes {
-                    // Samba grants "full control" only to an owner who has all three permissions.
-                    attr.perm | 0o700
-                } else {
-                    attr.perm
-                };
-                FileAttr {
-                    uid,
-                    gid,
-                    perm,
-                    ..attr
-                }
-            }
+    /// Removes from `change` the attributes that a personal mount already shows without storing them. Programs such as
+    /// `cp -p` and vim set the owner that they have read. Fails with `EPERM` for a change that the mount could not show.
+    pub(crate) fn keep_stored(&self, number: u64, change: &mut AttributeChange) -> Result<(), Errno> {
+        let Owners::Personal(uid, gid) = self.owners else {
+            return Ok(());
+        };
+        if change.uid.take().is_some_and(|new| new != uid) || change.gid.take().is_some_and(|new| new != gid)
+        {
+            return Err(Errno::EPERM);
         }
+        if let Some(mode) = change.mode
+            && !self.stores_mode(number, mode)?
+        {
+            change.mode = None;
+        }
+        Ok(())
+    }
+
+    /// Returns false if `mode` is what the root of a personal mount shows in place of its stored mode. Fails with `EPERM`
+    /// if it would let other accounts into such a mount.
+    pub(crate) fn stores_mode(&self, number: u64, mode: u32) -> Result<bool, Errno> {
+        if number != ROOT || !self.owners.is_personal() {
+            return Ok(true);
+        }
+        if self.allows_others && mode & 0o077 != 0 {
+            return Err(Errno::EPERM);
+        }
+        Ok(mode != 0o700 || self.shows_root_mode.load(Ordering::Relaxed))
+    }
+
+    /// Returns `attr` as the kernel is to see it. This can lock `inodes`.
+    pub(crate) fn shown(&self, attr: FileAttr) -> FileAttr {
+        let uid = self.owners.shown_uid(attr.uid);
+        let (gid, perm) = match self.owners {
+            Owners::MapRoot(_, gid) if attr.gid == 0 => (gid, attr.perm),
+            Owners::MapRoot(..) => (attr.gid, attr.perm),
+            Owners::Personal(_, gid) => (gid, self.personal_mode(&attr)),
+        };
+        FileAttr {
+            uid,
+            gid,
+            perm,
+            ..attr
+        }
+    }
+
+    fn personal_mode(&self, attr: &FileAttr) -> u16 {
+        let number = self.number_of(attr.ino.0);
+        let mut mode = attr.perm;
+        if number == ROOT && !self.shows_root_mode.load(Ordering::Relaxed) {
+            mode = 0o700;
+        } else if number == ROOT && self.allows_others {
+            mode &= !0o077;
+        }
+        if self.ignores_modes {
+            // Samba grants "full control" only to an owner who has all three permissions.
+            return mode | 0o700;
+        }
+        if attr.kind != FileType::Symlink && self.is_read_only(number) {
+            mode &= !0o222;
+        }
+        mode
     }
 }

@@ -2,32 +2,71 @@
 //! mount makes system calls on its own file. The module `file::pages` explains why this is needed.
 //!
 //! The file may have been renamed or deleted. So the mount opens it by a name in the root that only its own threads
-//! can look up.
+//! can look up. If the mount point was moved, covered or detached, or if the root is locked or waits for the servers, the
+//! mount borrows a program's descriptor from `/proc` instead.
 //!
 //! Invariant: the requests of these threads about the file are answered at once, because the caller may keep pages
 //! locked.
 
 use std::collections::HashMap;
+use std::fs::read_dir;
 use std::os::fd::OwnedFd;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
 
 use fuser::FileAttr;
+use futures::FutureExt;
 use rustix::fs::{
-    AtFlags, Mode, OFlags, Statx, StatxFlags, Timespec, Timestamps, UTIME_NOW, open, statx, utimensat,
+    AtFlags, CWD, Mode, OFlags, Statx, StatxFlags, Timespec, Timestamps, UTIME_NOW, open, statx, utimensat,
 };
 use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::timeout;
 
 use crate::attributes::Access;
 use crate::file::File;
 use crate::fs::{Fs, locked};
 use crate::requests::processes::this_thread;
 
+/// How long a probe waits for the way through the mount's root, before it also looks in `/proc`.
+const ROOT_WITHIN: Duration = Duration::from_millis(100);
+
 #[derive(Default)]
 pub(crate) struct Probes {
-    pub(crate) mount_point: OnceLock<PathBuf>,
+    /// The mount point, and the major and minor number of the mount's device.
+    mount_point: OnceLock<(PathBuf, (u32, u32))>,
     /// The threads that are in a system call on this mount, each with the file that the call is about.
     threads: Mutex<HashMap<u32, Arc<File>>>,
+}
+
+impl Probes {
+    /// Records that the file system has just been mounted at `directory`. This sends no request.
+    pub(crate) fn note_mounted(&self, directory: &Path) {
+        if let Ok(path) = std::path::absolute(directory)
+            && let Ok(root) = statx(CWD, &path, AtFlags::STATX_DONT_SYNC, StatxFlags::INO)
+        {
+            self.mount_point.get_or_init(|| (path, device_of(&root)));
+        }
+    }
+}
+
+fn device_of(found: &Statx) -> (u32, u32) {
+    (found.stx_dev_major, found.stx_dev_minor)
+}
+
+/// Opens the inode `number` on `device` through a descriptor of one of the threads `users`.
+fn borrow(users: &[u32], device: (u32, u32), number: u64) -> Option<OwnedFd> {
+    let is_meant = |found: Statx| device_of(&found) == device && found.stx_ino == number;
+    let tables = users
+        .iter()
+        .rev()
+        .filter_map(|thread| read_dir(format!("/proc/{thread}/fd")).ok());
+    let links = tables.flatten().flatten().map(|entry| entry.path());
+    links
+        .filter(|link| statx(CWD, link, AtFlags::STATX_DONT_SYNC, StatxFlags::INO).is_ok_and(is_meant))
+        .filter_map(|link| open(link, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).ok())
+        // The program may have used the descriptor's number for another file in between.
+        .find(|opened| stat(opened, AtFlags::STATX_DONT_SYNC).is_some_and(is_meant))
 }
 
 /// A descriptor of one of the mount's own files. It must be short-lived, because it keeps the mount busy.
@@ -38,17 +77,31 @@ pub(crate) struct Probe {
 }
 
 impl Probe {
-    /// Returns `None` if the mount cannot reach its mount point, for example after `umount -l`.
+    /// Returns `None` if the mount can reach neither its mount point nor a program's descriptor.
     pub(crate) async fn open(fs: &Arc<Fs>, file: &Arc<File>) -> Option<Probe> {
-        let path = fs
-            .probes
-            .mount_point
-            .get()?
-            .join(format!(".minfs-probe-{}", file.number));
+        let (mount_point, device) = fs.probes.mount_point.get()?.clone();
+        let number = file.number;
+        let path = mount_point.join(format!(".minfs-probe-{number}"));
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let opened = call(fs.clone(), file.clone(), move || open(path, flags, Mode::empty()));
+        let by_root = call(fs.clone(), file.clone(), move || {
+            open(path, flags, Mode::empty()).ok()
+        });
+        let mut by_root = by_root.map(|opened| opened.ok().flatten());
+        let in_time = timeout(ROOT_WITHIN, &mut by_root).await;
+        let is_slow = in_time.is_err();
+        let mut descriptor = in_time.ok().flatten();
+        // A descriptor from an id-mapped mount would show other owners.
+        if descriptor.is_none() && !fs.allows_id_mapping {
+            let users = file.users();
+            descriptor = spawn_blocking(move || borrow(&users, device, number))
+                .await
+                .ok()?;
+        }
+        if descriptor.is_none() && is_slow {
+            descriptor = by_root.await;
+        }
         Some(Probe {
-            descriptor: Arc::new(opened.await.ok()?.ok()?),
+            descriptor: Arc::new(descriptor?),
             fs: fs.clone(),
             file: file.clone(),
         })

@@ -4,7 +4,6 @@ use std::os::unix::ffi::OsStringExt;
 use std::sync::Arc;
 
 use fuser::{Errno, XattrFlags};
-use minfs_client::Kind;
 use minfs_client::Node;
 use minfs_client::names::unescape;
 use minfs_client::proto::modes::CAPABILITY;
@@ -12,11 +11,10 @@ use minfs_client::proto::modes::CAPABILITY;
 use crate::attributes::SETGID;
 use crate::attributes::acl::{ACCESS, Acl, DEFAULT};
 use crate::attributes::metadata::Changes;
+use crate::attributes::setter::Setter;
 use crate::errno::Result;
-use crate::file::File;
 use crate::fs::Fs;
 use crate::inodes::ROOT;
-use crate::requests::processes::{account_of, has_group, is_capable};
 
 /// The SELinux label attribute. `ls -l` requests it for every file, until it gets `EOPNOTSUPP` once.
 const LABEL: &str = "security.selinux";
@@ -24,59 +22,6 @@ const LABEL: &str = "security.selinux";
 /// A virtual attribute that exists only while the mount has no uncommitted writes and no unreported losses. The kernel
 /// skips permission checks for `system.` attributes, so reading it never waits for a server.
 pub(crate) const ALL_STORED: &str = "system.minfs.all_stored";
-
-/// The process that changes an attribute. `uid` and `gid` are `None` if they cannot be determined.
-#[derive(Clone, Copy)]
-pub(crate) struct Setter {
-    pub(crate) pid: u32,
-    pub(crate) uid: Option<u32>,
-    pub(crate) gid: Option<u32>,
-    /// Whether an id-mapped mount may give the process other ids, so that these cannot be compared with a file's.
-    pub(crate) may_be_mapped: bool,
-}
-
-impl Setter {
-    /// `ids` are the uid and gid in the kernel's request. A mount that allows id-mapping gets none, and reads `/proc`.
-    pub(crate) fn new(pid: u32, ids: Option<(u32, u32)>) -> Setter {
-        let (uid, gid) = ids.or_else(|| account_of(pid)).unzip();
-        Setter {
-            pid,
-            uid,
-            gid,
-            may_be_mapped: ids.is_none(),
-        }
-    }
-
-    /// Returns the owner that the file must still have when a change of its mode, group or ACL is applied, or `None` if
-    /// the owner does not matter.
-    pub(crate) fn expected_owner(self, fs: &Fs, number: u64) -> Result<Option<u32>> {
-        let seen = fs.inodes().attr(number);
-        match seen.filter(|_| self.uid != Some(0) && !fs.owners.is_personal()) {
-            Some(seen) if self.may_be_mapped => fs.check_owner(number).map(|()| Some(seen.uid)),
-            // The caller does not own the file, so the kernel must have allowed the change based on a stale owner.
-            Some(seen) if self.uid != Some(fs.shown(seen).uid) && !is_capable(self.pid) => Err(Errno::EPERM),
-            seen => Ok(seen.map(|seen| seen.uid)),
-        }
-    }
-
-    /// Clears the file's setuid bit for a content change other than `write`, unless the caller is root. The kernel may
-    /// not know that another machine has set the bit.
-    pub(crate) async fn drop_setuid(self, fs: &Arc<Fs>, file: &File) -> Result<()> {
-        match self.uid {
-            Some(0) => Ok(()),
-            _ => file.drop_privileges(fs, self.pid, true).await,
-        }
-    }
-
-    fn may_keep_setgid(self, node: &Node) -> bool {
-        if self.may_be_mapped {
-            // The caller's groups are not known, so keep setgid only on directories. There it grants no privilege, and the
-            // `fsGroup` of a Kubernetes pod relies on it.
-            return self.uid == Some(0) || node.kind() == Kind::Directory;
-        }
-        self.uid == Some(0) || self.gid == Some(node.gid) || has_group(self.pid, node.gid)
-    }
-}
 
 fn is_acl(name: &str) -> bool {
     [ACCESS, DEFAULT].contains(&name)
@@ -112,14 +57,17 @@ impl Fs {
         }
     }
 
-    pub(crate) async fn getxattr(&self, number: u64, name: &str) -> Result<Vec<u8>> {
+    pub(crate) async fn getxattr(&self, pid: u32, number: u64, name: &str) -> Result<Vec<u8>> {
         if !is_shown(name) {
             return Err(Errno::EOPNOTSUPP);
         }
         // The kernel reads the capability attribute before every cached write, in order to remove it. Answer that from
-        // memory.
+        // memory. The kernel does not read it between the two parts of a split write.
         let node = match self.open_file(number).filter(|_| name == CAPABILITY) {
-            Some(file) => file.node(),
+            Some(file) => {
+                file.note_next_write(pid);
+                file.node()
+            }
             None => self.node_for_xattrs(number).await?,
         };
         value_of(&node, name).ok_or(if name == LABEL {
@@ -140,13 +88,15 @@ impl Fs {
             .collect())
     }
 
-    /// Sets an extended attribute, or removes it if `value` is `None`.
+    /// Sets an extended attribute, or removes it if `value` is `None`. With `kills_setgid`, the kernel has found that the
+    /// caller is not in the file's group.
     pub(crate) async fn setxattr(
         self: &Arc<Self>,
         by: Setter,
         number: u64,
         (name, value): (String, Option<Vec<u8>>),
         flags: XattrFlags,
+        kills_setgid: bool,
     ) -> Result<()> {
         if !is_shown(&name) {
             return Err(Errno::EOPNOTSUPP);
@@ -156,7 +106,7 @@ impl Fs {
             let acl = value
                 .map(|value| Acl::parse(&value).ok_or(Errno::EINVAL))
                 .transpose()?;
-            return self.set_acl(by, number, name, acl).await;
+            return self.set_acl(by, number, name, acl, kills_setgid).await;
         }
         let mut changes = Changes::default();
         if !flags.is_empty() {
@@ -186,18 +136,29 @@ impl Fs {
         number: u64,
         name: String,
         acl: Option<Acl>,
+        kills_setgid: bool,
     ) -> Result<()> {
-        // The mode of this root is only pretended, so an ACL that was derived from it is not stored.
-        if self.owners.is_personal() && number == ROOT && name == ACCESS {
+        let mode = acl.as_ref().filter(|_| name == ACCESS).map(Acl::mode);
+        if let Some(mode) = mode
+            && !self.stores_mode(number, mode)?
+        {
             return Ok(());
         }
-        let mode = acl.as_ref().filter(|_| name == ACCESS).map(Acl::mode);
+        let seen_group = self.inodes().attr(number).map(|attr| attr.gid);
         let stored = acl.filter(|acl| name == DEFAULT || acl.is_extended());
         let owner = by.expected_owner(self, number)?;
         let change = |node: &Node| {
             let mut changes = Changes::default();
             changes.expected.owner = owner;
-            let loses_setgid = node.mode & SETGID != 0 && !by.may_keep_setgid(node);
+            // The kernel has judged by its cached group. Only the kernel knows the groups of an id-mapped caller.
+            let is_outsider = || {
+                if by.may_be_mapped {
+                    kills_setgid || by.uid != Some(0) && seen_group != Some(node.gid)
+                } else {
+                    !by.is_in(node.gid)
+                }
+            };
+            let loses_setgid = node.mode & SETGID != 0 && is_outsider();
             changes.attributes.mode =
                 mode.map(|mode| node.mode & !0o777 & !if loses_setgid { SETGID } else { 0 } | mode);
             match &stored {

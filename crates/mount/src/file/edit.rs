@@ -16,7 +16,7 @@ use super::{File, OpenFile, Placement, SMALL};
 use crate::attributes::metadata::Changes;
 use crate::attributes::now;
 use crate::errno::Result;
-use crate::fs::Fs;
+use crate::fs::{Fs, has_user};
 
 /// The maximum number of bytes that one `copy_file_range` copies. The count must fit into the 32-bit field of the FUSE
 /// reply.
@@ -51,10 +51,8 @@ impl File {
     /// `open` the program would learn that only at `close`.
     pub(super) async fn check_right_to_write(&self, fs: &Fs, pid: u32) -> Result<()> {
         let session = fs.sessions.of(pid).await?;
-        let options = fs.transfers.client().options();
         let file = self.state().address.handle();
-        let is_open = options.token.is_none() && options.tls.identity().is_none();
-        if is_open || fs.leases.writing(&session, &file).is_some() {
+        if !has_user(fs.transfers.client()) || fs.leases.writing(&session, &file).is_some() {
             return Ok(());
         }
         // Probe with a write that can never succeed: it expects block number 0, which does not exist. Only the kind of

@@ -126,7 +126,7 @@ impl Holders {
                 start: met.start,
                 end: met.end - 1,
                 pid: other.pid,
-                has_ended: false,
+                ..LockConflict::default()
             })
         };
         let each = self.others(lock).flat_map(|it| {

@@ -2,7 +2,8 @@
 //!
 //! Conflicts between programs on this mount are decided locally, and the servers decide all other conflicts. Under a
 //! write lease, a lock is granted immediately and sent to the servers later, provided that no other session holds a
-//! lock on the file. A blocking request polls until the lock is free.
+//! lock on the file. A blocking request polls until the lock is free. The servers keep a queue of the mounts that
+//! poll, and tell a mount to yield to those that have waited longer.
 //!
 //! Invariants:
 //!
@@ -20,7 +21,7 @@ use minfs_client::proto::v1::{Lock, LockConflict, LockMode};
 use minfs_client::{Operation, Outcome, Reason, Session};
 use minfs_net::Backoff;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::held_locks::{Holder, Holders, LockOwnerKey, key_of};
 use super::{File, OpenFile, RefreshReason};
@@ -39,10 +40,9 @@ const POLL: Duration = Duration::from_millis(16);
 const SLOW_POLL: Duration = Duration::from_millis(64);
 const LONG_WAIT: Duration = Duration::from_secs(10);
 
-/// After this mount has locked a file back to back for `RUN` without a write lease, it leaves the file unlocked for
-/// `GAP`, so that other mounts do not starve.
-const RUN: Duration = Duration::from_millis(500);
-const GAP: Duration = Duration::from_millis(25);
+/// How long a request yields to one waiting mount that does not take the lock. That mount may have given up, or may wait
+/// for a third program that in turn waits for this one.
+const YIELD_FOR: Duration = Duration::from_millis(300);
 
 /// Lock requests are queued only while the file has fewer locks than this, and the mount has fewer open files than
 /// this. That keeps queued locks within the servers' limits.
@@ -58,30 +58,12 @@ pub(super) struct Locks {
 
 #[derive(Default)]
 struct LockOrdering {
-    /// When the current series of back-to-back locks began, and when a lock was last released.
-    began: Option<Instant>,
-    freed: Option<Instant>,
     /// Set after an interrupted request. The servers' record of our locks may then differ from `holders`, until all
     /// locks are released.
     is_unsure: bool,
     /// The write lease under which the servers have reported no locks of other sessions: one for `fcntl`, and one for
     /// `flock`.
     tested: [Option<Writing>; 2],
-}
-
-impl LockOrdering {
-    /// Pauses if this mount has kept the file locked for too long. Called before taking the first lock on an unlocked
-    /// file.
-    async fn leave_gap(&mut self) {
-        let free_for = self.freed.map_or(GAP, |freed| freed.elapsed());
-        if free_for < GAP && self.began.is_some_and(|began| began.elapsed() < RUN) {
-            return;
-        }
-        if free_for < GAP {
-            sleep(GAP - free_for).await;
-        }
-        self.began = Some(Instant::now());
-    }
 }
 
 fn unlock_of((owner, flock): LockOwnerKey) -> Lock {
@@ -140,6 +122,7 @@ impl File {
                 end: END,
                 test: true,
                 ignores_own: true,
+                queues: false,
                 ..lock.clone()
             };
             any.set_mode(LockMode::Exclusive);
@@ -150,7 +133,12 @@ impl File {
             }
             *tested = Some(writing);
         }
-        fs.leases.queue_lock(session, writing, lock)
+        // The servers must not make a lock yield that the program already has.
+        let granted = Lock {
+            queues: false,
+            ..lock.clone()
+        };
+        fs.leases.queue_lock(session, writing, &granted)
     }
 
     /// Commits the file's buffered writes, and then unlocks the byte range of `lock`. Does nothing if the owner holds
@@ -166,7 +154,6 @@ impl File {
         self.flush(fs).await;
         self.ask(fs, &session, order, lock.clone()).await?;
         locked(&self.locks.holders).give_up(&lock);
-        order.freed = Some(Instant::now());
         self.locks.unlocked.notify_waiters();
         Ok(())
     }
@@ -246,21 +233,27 @@ impl OpenFile {
         Ok(conflict)
     }
 
-    pub(crate) async fn set_lock(self: &Arc<Self>, call: &Call, lock: Lock, waits: bool) -> Result<()> {
+    pub(crate) async fn set_lock(self: &Arc<Self>, call: &Call, mut lock: Lock, waits: bool) -> Result<()> {
         let fs = &call.fs;
         let file = &self.file;
-        file.state().pending.note_not_writing(Some(call.pid));
+        file.note_other_call(call.pid);
         if lock.mode() == LockMode::Unlock {
             self.check()?;
             return file.unlock(fs, &mut *file.locks.order.lock().await, lock).await;
         }
         let began = Instant::now();
         let mut backoff = Backoff::new(POLL / 16, POLL);
+        let mut yielding: Option<(u64, Instant)> = None;
         loop {
             let unlocked = file.locks.unlocked.notified();
+            lock.queues = yielding.is_none_or(|(_, since)| since.elapsed() < YIELD_FOR);
             let Some(conflict) = self.try_lock(call, &lock, waits).await? else {
                 return file.catch_up(fs, RefreshReason::Lock).await.map(drop);
             };
+            let earlier = yielding.filter(|(session, _)| *session == conflict.session);
+            yielding = conflict
+                .is_waiting
+                .then(|| earlier.unwrap_or((conflict.session, Instant::now())));
             let is_here = fs.sessions.current().map(|it| it.id()) == Some(conflict.session);
             // Even a non-blocking request retries briefly. The other mount's kernel reports the last `close` of a file
             // only after the call has returned, so the unlock may still be in transit. This affects `flock` and
@@ -271,7 +264,8 @@ impl OpenFile {
             let has_lock = locked(&file.locks.holders).0.contains_key(&key_of(&lock));
             let pause = backoff.pause();
             let may_end_soon = !is_here && pause < POLL && !has_lock;
-            if !waits && !may_end_soon {
+            // A lock that nobody holds is never refused.
+            if !waits && !may_end_soon && !conflict.is_waiting {
                 return Err(Errno::EAGAIN);
             }
             let _ = timeout(if is_here { SLOW_POLL } else { pause }, unlocked).await;
@@ -303,9 +297,6 @@ impl OpenFile {
             .take_turn(&session, &address, is_first, lock.mode() == LockMode::Exclusive)
             .await;
         order.is_unsure &= !is_first;
-        if is_first && turn.is_none() {
-            order.leave_gap().await;
-        }
         let was_exclusive = locked(&file.locks.holders)
             .0
             .get(&key)
@@ -325,7 +316,7 @@ impl OpenFile {
         }
         // As on a local Linux file system, `flock` releases its shared lock while it waits. Otherwise two processes
         // that both upgrade to an exclusive lock would deadlock.
-        if lock.flock && waits && matches!(answer, Ok(Some(_))) {
+        if lock.flock && waits && matches!(answer, Ok(Some(conflict)) if !conflict.is_waiting) {
             file.unlock(fs, &mut order, unlock_of(key)).await?;
         }
         answer

@@ -65,6 +65,9 @@ use crate::servers::losses::ANY;
 /// The maximum number of paths that are logged when queued changes are lost because the session ended.
 const MAX_NAMED_LOSSES: usize = 1000;
 
+/// The number of threads that a file remembers as its users.
+const MAX_USERS: usize = 8;
+
 /// Returns whether the `open` flags `flags` contain any of the bits in `wanted`.
 pub(crate) fn has(flags: i32, wanted: OFlags) -> bool {
     flags as u32 & wanted.bits() != 0
@@ -101,6 +104,10 @@ struct State {
     pending: Pending<Session>,
     /// The newest commit of `pending`, until it has finished.
     last_commit: Option<Done>,
+    /// The file's size right after this mount's last commit.
+    committed_size: u64,
+    /// The threads that have most recently used a descriptor of the file, oldest first.
+    users: Vec<u32>,
     saves: Saves,
     /// Whether a commit has succeeded since [`File::check_has_name`] last asked for the file's names.
     has_new_commit: bool,
@@ -283,6 +290,20 @@ impl File {
         Ok(self.show(fs, RefreshReason::Entry).await)
     }
 
+    /// Returns threads that probably have a descriptor of this file.
+    pub(crate) fn users(&self) -> Vec<u32> {
+        self.state().users.clone()
+    }
+
+    pub(crate) fn note_user(&self, thread: u32) {
+        let users = &mut self.state().users;
+        users.retain(|user| *user != thread);
+        if users.len() == MAX_USERS {
+            users.remove(0);
+        }
+        users.push(thread);
+    }
+
     pub(crate) fn move_to(&self, address: Address) {
         let mut state = self.state();
         state.address = address;
@@ -392,6 +413,8 @@ impl Fs {
             is_unnamed: false,
             pending: Pending::new(),
             last_commit: None,
+            committed_size: 0,
+            users: Vec::new(),
             saves: Saves::default(),
             has_new_commit: false,
             is_deleted_here: false,
@@ -444,6 +467,7 @@ impl Fs {
     /// page cache.
     pub(crate) async fn open(self: &Arc<Self>, pid: u32, number: u64, flags: i32) -> Result<u64> {
         let file = self.file(number)?;
+        file.note_user(pid);
         if has(flags, OFlags::RWMODE) {
             self.present(number)?;
             file.check_right_to_write(self, pid).await?;
@@ -460,8 +484,9 @@ impl Fs {
     }
 
     /// Opens the file `node`, which was just created, and returns its handle.
-    pub(crate) fn open_created(&self, number: u64, node: Node, flags: i32) -> Result<u64> {
+    pub(crate) fn open_created(&self, pid: u32, number: u64, node: Node, flags: i32) -> Result<u64> {
         let file = self.file(number)?;
+        file.note_user(pid);
         let mut state = file.state();
         state.is_unnamed = node.links == Some(0);
         if state.as_of.is_none() {
@@ -477,7 +502,7 @@ impl Fs {
     /// Handles the `close` of one descriptor by the thread `pid`. Releases the `fcntl` locks of `owner`, and commits or
     /// queues buffered writes.
     pub(crate) async fn close(self: &Arc<Self>, open: &OpenFile, pid: u32, owner: u64) -> Result<()> {
-        open.file.state().pending.note_not_writing(Some(pid));
+        open.file.note_other_call(pid);
         open.file.unlock_all(self, |key, _| key == (owner, false)).await;
         if !open.may_have_written(pid) {
             return open.check();

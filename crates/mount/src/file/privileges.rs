@@ -1,32 +1,39 @@
 //! Checks permissions, and removes the setuid and setgid bits and the file capabilities when a file's content changes.
-//! The kernel does both, too, but it relies on its cached attributes, which may be stale.
+//! The kernel checks permissions, too, but it relies on its cached attributes, which may be stale. It leaves the two bits
+//! to the mount (`FUSE_HANDLE_KILLPRIV`), so a mode in a `setattr` always comes from a `chmod`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use fuser::Errno;
-use minfs_client::proto::modes::{CAPABILITY, without_setuid};
+use minfs_client::proto::modes::CAPABILITY;
 use minfs_client::{AttributeChange, Node};
 
 use super::File;
-use crate::attributes::acl;
 use crate::attributes::metadata::Changes;
-use crate::attributes::xattrs::Setter;
+use crate::attributes::setter::Setter;
+use crate::attributes::{SETGID, SETUID};
 use crate::errno::Result;
 use crate::fs::Fs;
-use crate::requests::processes::has_group;
 
 impl File {
-    /// Returns whether a write would have to remove any privileges from the file. `clears_setuid` is true for an
-    /// unprivileged writer.
-    pub(crate) fn has_privileges(&self, clears_setuid: bool) -> bool {
-        without_privileges(&self.state().node, clears_setuid).is_some()
+    /// Returns whether a write would have to remove any privileges from the file. `unprivileged` returns the writer, if
+    /// that has no privileges.
+    pub(crate) fn has_privileges(&self, unprivileged: Option<impl FnOnce() -> Setter>) -> bool {
+        let node = &self.state().node;
+        let by = unprivileged.filter(|_| node.mode & (SETUID | SETGID) != 0);
+        without_privileges(node, by.map(|by| by())).is_some()
     }
 
-    pub(crate) async fn drop_privileges(&self, fs: &Arc<Fs>, pid: u32, clears_setuid: bool) -> Result<()> {
+    pub(crate) async fn drop_privileges(
+        &self,
+        fs: &Arc<Fs>,
+        pid: u32,
+        unprivileged: Option<Setter>,
+    ) -> Result<()> {
         self.refresh(fs, Duration::ZERO).await?;
-        if self.has_privileges(clears_setuid) {
-            fs.set_inode_from(pid, self.number, |node| without_privileges(node, clears_setuid))
+        if self.has_privileges(unprivileged.map(|by| move || by)) {
+            fs.set_inode_from(pid, self.number, |node| without_privileges(node, unprivileged))
                 .await?;
             fs.notices.drop_attributes(self.number);
         }
@@ -34,11 +41,11 @@ impl File {
     }
 }
 
-fn without_privileges(node: &Node, clears_setuid: bool) -> Option<Changes> {
+fn without_privileges(node: &Node, unprivileged: Option<Setter>) -> Option<Changes> {
     let mut changes = Changes::default();
-    if clears_setuid && without_setuid(node.mode) != node.mode {
-        changes.attributes.mode = Some(without_setuid(node.mode));
-    }
+    changes.attributes.mode = unprivileged
+        .map(|by| by.mode_after_change(node))
+        .filter(|mode| *mode != node.mode);
     if node.extended.contains_key(CAPABILITY) {
         changes.attributes.remove_extended.push(CAPABILITY.to_owned());
     }
@@ -47,7 +54,6 @@ fn without_privileges(node: &Node, clears_setuid: bool) -> Option<Changes> {
 
 impl Fs {
     /// Repeats the kernel's check of the permission bits `wanted`, if the kernel may have used an old mode or owner.
-    /// The check is stricter than the kernel's if an ACL or an id mapping may apply.
     pub(crate) fn check_mode(&self, number: u64, by: impl FnOnce() -> Setter, wanted: u16) -> Result<()> {
         let Some(file) = self
             .open_file(number)
@@ -55,19 +61,7 @@ impl Fs {
         else {
             return Ok(());
         };
-        let by = by();
-        let state = file.state();
-        let attr = self.shown(state.attr(number));
-        let [owner, group, others] = [6, 3, 0].map(|shift| attr.perm >> shift);
-        let granted = match by.uid {
-            Some(0) => wanted,
-            Some(uid) if uid == attr.uid && !by.may_be_mapped => owner,
-            _ if state.node.extended.contains_key(acl::ACCESS) => 0,
-            _ if by.may_be_mapped => owner & group & others,
-            _ if by.gid == Some(attr.gid) || has_group(by.pid, attr.gid) => group,
-            _ => others,
-        };
-        if granted & wanted != wanted {
+        if !by().may(self, &file.node(), wanted) {
             return Err(Errno::EACCES);
         }
         Ok(())

@@ -38,7 +38,7 @@ impl OpenFile {
         let state = self.file.state();
         let growth = match placement {
             Placement::At(offset) => (offset + length as u64).saturating_sub(state.size()),
-            Placement::End | Placement::EndWithMore => length as u64,
+            Placement::End | Placement::EndWithMore | Placement::MaybeRest => length as u64,
         };
         if growth == 0 {
             return None;

@@ -359,6 +359,7 @@ impl OpenFile {
                     Correction::Assumed => (),
                     // The error unlocks the pages. It reaches the program only if the kernel's retry fails, too.
                     Correction::Blocked => return Err(Errno::EINTR),
+                    Correction::Impossible => return Err(Errno::ESTALE),
                 }
             }
             // A truncating thread sets the kernel's size before it blocks on a page.

@@ -77,6 +77,8 @@ pub(super) enum Correction {
     Assumed,
     /// Another call is in the way, which may be waiting for a page that is being read.
     Blocked,
+    /// The mount cannot probe its files, and a local write would make the kernel ignore the next reply.
+    Impossible,
 }
 
 impl File {
@@ -94,13 +96,25 @@ impl File {
         };
         self.refresh(fs, if is_private { Duration::MAX } else { Duration::ZERO })
             .await?;
+        let began = Instant::now();
         while occasion != RefreshReason::Entry && self.state().needs_probe() {
             let offers_size = occasion != RefreshReason::Lock && self.state().has_shrunk();
             match self.correct_kernel(fs, true).await {
                 // A notification would make the kernel ignore this reply.
                 Correction::Assumed if offers_size => return Ok(self.attr_for_probe()),
                 Correction::Blocked if self.is_written() => (),
-                Correction::Confirmed(_) | Correction::Assumed | Correction::Blocked => break,
+                // The kernel would continue a read or a seek with its old size, whatever the reply says.
+                Correction::Impossible if occasion == RefreshReason::Read => return Err(Errno::ESTALE),
+                Correction::Blocked if occasion == RefreshReason::Read && self.state().has_shrunk() => {
+                    if began.elapsed() >= SHRINK_WITHIN {
+                        return Err(Errno::EINTR);
+                    }
+                    sleep(POLL).await;
+                }
+                Correction::Confirmed(_)
+                | Correction::Assumed
+                | Correction::Blocked
+                | Correction::Impossible => break,
             }
         }
         Ok(self.show(fs, occasion).await)
@@ -126,12 +140,16 @@ impl File {
     pub(super) async fn correct_kernel(self: &Arc<Self>, fs: &Arc<Fs>, may_lock: bool) -> Correction {
         let outcome = timeout(SHRINK_WITHIN, Box::pin(self.correct_by_probe(fs, may_lock))).await;
         outcome.unwrap_or(Some(Correction::Blocked)).unwrap_or_else(|| {
+            let is_written = self.is_written();
             let mut state = self.state();
+            let access = Some(state.access());
+            state.kernel.doubts_access |= std::mem::replace(&mut state.kernel.access, access) != access;
+            if is_written && state.has_shrunk() {
+                return Correction::Impossible;
+            }
             let size = state.size();
             state.kernel.lower(size);
             state.kernel.ceiling = state.kernel.size;
-            let access = Some(state.access());
-            state.kernel.doubts_access |= std::mem::replace(&mut state.kernel.access, access) != access;
             Correction::Assumed
         })
     }

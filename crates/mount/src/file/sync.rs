@@ -9,11 +9,15 @@ use std::time::{Duration, Instant};
 use fuser::Errno;
 use futures::FutureExt;
 use futures::future::join_all;
+use tokio::time::timeout;
 
 use super::{File, OpenFile};
 use crate::errno::Result;
 use crate::fs::Fs;
 use crate::servers::losses::Uid;
+
+/// How long another client's change waits for this mount's buffered writes.
+const BEFORE_OTHERS: Duration = Duration::from_millis(500);
 
 impl File {
     /// In a personal mount, fails with `ESTALE` if another client has deleted or replaced the file, as NFS does.
@@ -87,9 +91,24 @@ impl Fs {
         join_all(self.all_files().iter().map(|file| file.flush(self))).await;
     }
 
+    /// Commits the buffered writes in `directories`, whose leases another client wants for a change. A time, a setuid bit
+    /// or a capability that it sets would otherwise be undone by writes that were made earlier.
+    pub(crate) async fn commit_before_others(self: &Arc<Self>, directories: &[u64]) {
+        let mut files = self.all_files();
+        files.retain(|file| {
+            let state = file.state();
+            !state.pending.is_empty() && directories.contains(&state.address.target.directory)
+        });
+        // A running commit may be waiting for the other client's lease, and that client for this function.
+        if files.iter().any(|file| file.state().pending.is_committing()) {
+            return;
+        }
+        let _ = timeout(BEFORE_OTHERS, join_all(files.iter().map(|file| file.flush(self)))).await;
+    }
+
     /// Waits until the buffered writes of all closed files, and all queued changes, are committed or lost. This runs
-    /// whenever the mount's root is opened or passed to `statfs`, because `umount` and `sync -f` do that but send no
-    /// sync request to a FUSE mount.
+    /// whenever the mount's root is opened or passed to `statfs`, because `umount` and `sync -f` do that but may send
+    /// no sync request to a FUSE mount.
     pub(crate) async fn store_closed(self: &Arc<Self>) {
         let open = HashSet::<u64>::from_iter(self.open_files.all().iter().map(|open| open.file.number));
         let mut closed = self.all_files();
@@ -105,11 +124,19 @@ impl Fs {
             .iter()
             .all(|file| file.state().pending.is_empty())
             && self.leases.drained().now_or_never() == Some(Ok(()))
-            && !self.losses().has_news_for(uid)
+            && self.losses().news_for(uid).is_none()
     }
 
-    /// Implements `fsync` of a directory. It commits all writes of the whole mount, as a substitute for `syncfs`, which
-    /// FUSE does not pass on.
+    /// Implements `syncfs`. It reports a loss without clearing it, because `sync` sends the same request for every mount
+    /// and discards the answer.
+    pub(crate) async fn sync_all(self: &Arc<Self>, uid: Uid) -> Result<()> {
+        self.flush_all().await;
+        let drained = self.leases.drained().await;
+        self.losses().news_for(uid).map_or(drained, Err)
+    }
+
+    /// Implements `fsync` of a directory. It commits all writes of the whole mount, because not every kernel passes
+    /// `syncfs` on.
     pub(crate) async fn sync_directory(self: &Arc<Self>, number: u64, handle: u64, uid: Uid) -> Result<()> {
         let open = self.listings.get(handle)?;
         self.flush_all().await;

@@ -140,6 +140,7 @@ impl State {
         self.saves.note_committed(patch, written.version);
         self.node.version = written.version;
         self.node.size = written.size;
+        self.committed_size = written.size;
         set_patched(&mut self.node, patch);
     }
 }
@@ -187,6 +188,19 @@ impl File {
         self.wait_until(|kernel| kernel.shrinking == 0 && kernel.store.is_none())
             .await;
         self.state().kernel.write_directly(range)
+    }
+
+    /// Records that `thread` is in another call than `write`, so that its last append is complete. Thread 0 proves
+    /// nothing, because it stands for all processes outside the mount's pid namespace.
+    pub(super) fn note_other_call(&self, thread: u32) {
+        if thread != 0 {
+            self.note_next_write(thread);
+        }
+    }
+
+    /// Records that `thread` begins a `write` call, so that its last append is complete.
+    pub(crate) fn note_next_write(&self, thread: u32) {
+        self.state().pending.note_not_writing(Some(thread));
     }
 
     /// Starts committing all buffered writes.
@@ -284,6 +298,7 @@ impl File {
             mut patch,
             room: _room,
             turn,
+            is_rest,
         } = commit;
         let staged = tokio::select! {
             biased;
@@ -295,6 +310,9 @@ impl File {
         let sent = Instant::now();
         let changing = fs.leases.changing(vec![self.number]);
         self.state().saves.include_own_commits(&mut patch);
+        if is_rest {
+            patch.write.expected_size = Some(self.state().committed_size);
+        }
         let is_overtaken = is_guarded(&patch) && self.state().saves.is_overtaken;
         let written = match (turn, staged) {
             (Turn::Cancel, _) => Err(Errno::ECANCELED),

@@ -34,7 +34,8 @@ use tokio::sync::oneshot;
 use self::answers::{GENERATION, caching, done, sized};
 use self::write::Write;
 use crate::attributes::metadata::Changes;
-use crate::attributes::xattrs::{ALL_STORED, Setter};
+use crate::attributes::setter::Setter;
+use crate::attributes::xattrs::ALL_STORED;
 use crate::file::{END, RefreshReason, has};
 use crate::inodes::ChildName;
 use crate::names::new_node;
@@ -73,9 +74,15 @@ async fn attributes_of(call: Call, ino: INodeNo, fh: Option<FileHandle>) -> Resu
     // when the session ended, so that the program cannot keep reading from the page cache.
     if let Some(open) = fh.and_then(|fh| call.fs.open_files.get(fh.0).ok()) {
         open.check()?;
+        open.file.note_user(call.pid);
     }
     let occasion = fh.map_or(RefreshReason::Stat, |_| RefreshReason::Read);
-    let fresh = call.fs.getattr(ino.0, occasion);
+    let fresh = async {
+        if occasion == RefreshReason::Stat {
+            call.fs.refresh_rights(ino.0).await;
+        }
+        call.fs.getattr(ino.0, occasion).await
+    };
     call.fs.or_last(ino.0, |last| &last.root, fresh).await
 }
 
@@ -129,11 +136,13 @@ impl Filesystem for Requests {
             | InitFlags::FUSE_FLOCK_LOCKS
             | InitFlags::FUSE_AUTO_INVAL_DATA
             | InitFlags::FUSE_POSIX_ACL
+            | InitFlags::FUSE_HANDLE_KILLPRIV
             | InitFlags::FUSE_DONT_MASK;
         let useful = InitFlags::FUSE_PARALLEL_DIROPS
             | InitFlags::FUSE_DO_READDIRPLUS
             | InitFlags::FUSE_READDIRPLUS_AUTO
             | InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP
+            | InitFlags::FUSE_HAS_SYNCFS
             | InitFlags::FUSE_EXPORT_SUPPORT;
         let added = config.add_capabilities(needed | useful & config.capabilities());
         added.map_err(|missing| io::Error::other(format!("the kernel lacks {missing:?}")))?;
@@ -167,6 +176,7 @@ impl Filesystem for Requests {
         let place = self.place(parent, name);
         let entry = self.entry(req, &place);
         let work = |call: Call| async move {
+            call.fs.refresh_rights(place.parent).await;
             let found = match &*place.name {
                 dots @ ("." | "..") => call.fs.lookup_by_number(place.parent, dots == "..").await,
                 _ => call.fs.lookup(place).await,
@@ -513,6 +523,12 @@ impl Filesystem for Requests {
         self.serve(("fsyncdir", req), reply, work, done);
     }
 
+    fn syncfs(&self, req: &Request, _: INodeNo, reply: ReplyEmpty) {
+        let uid = uid_of(req);
+        let work = |call: Call| async move { call.fs.sync_all(uid).await };
+        self.serve(("syncfs", req), reply, work, done);
+    }
+
     fn statfs(&self, req: &Request, ino: INodeNo, reply: ReplyStatfs) {
         let work = |call: Call| async move {
             let fresh = call.fs.space(ino.0);
@@ -529,12 +545,12 @@ impl Filesystem for Requests {
         value: &[u8],
         flags: XattrFlags,
         _: u32,
-        _: bool,
+        kill_sgid: bool,
         reply: ReplyEmpty,
     ) {
         let attribute = (escape(name), Some(value.to_vec()));
         let by = setter(req);
-        let work = |call: Call| async move { call.fs.setxattr(by, ino.0, attribute, flags).await };
+        let work = |call: Call| async move { call.fs.setxattr(by, ino.0, attribute, flags, kill_sgid).await };
         self.serve(("setxattr", req), reply, work, done);
     }
 
@@ -542,7 +558,7 @@ impl Filesystem for Requests {
         let attribute = (escape(name), None);
         let flags = XattrFlags::XATTR_REPLACE;
         let by = setter(req);
-        let work = |call: Call| async move { call.fs.setxattr(by, ino.0, attribute, flags).await };
+        let work = |call: Call| async move { call.fs.setxattr(by, ino.0, attribute, flags, false).await };
         self.serve(("removexattr", req), reply, work, done);
     }
 
@@ -551,7 +567,7 @@ impl Filesystem for Requests {
             return sized(size)(reply, Vec::new());
         }
         let name = escape(name);
-        let work = |call: Call| async move { call.fs.getxattr(ino.0, &name).await };
+        let work = |call: Call| async move { call.fs.getxattr(call.pid, ino.0, &name).await };
         self.serve(("getxattr", req), reply, work, sized(size));
     }
 

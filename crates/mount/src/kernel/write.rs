@@ -7,7 +7,7 @@ use fuser::{FileHandle, ReplyWrite, Request, WriteFlags};
 use futures::FutureExt;
 use rustix::fs::OFlags;
 
-use super::uid_of;
+use super::{setter, uid_of};
 use crate::file::{Placement, has};
 use crate::requests::{Call, Requests};
 
@@ -47,6 +47,8 @@ impl Write<'_> {
             Placement::At(self.offset)
         } else if may_be_cut {
             Placement::EndWithMore
+        } else if !self.is_direct && self.offset.is_multiple_of(PAGE) {
+            Placement::MaybeRest
         } else {
             Placement::End
         }
@@ -74,7 +76,9 @@ impl Requests {
             Ok(open) => open,
             Err(errno) => return reply.error(errno),
         };
-        let is_privileged = is_direct && open.file.has_privileges(clears_setuid);
+        let is_privileged =
+            !is_writeback && open.file.has_privileges(clears_setuid.then_some(|| setter(req)));
+        let unprivileged = (is_privileged && clears_setuid).then(|| setter(req));
         let _runtime = self.runtime.enter();
         let needs_room = !is_writeback && open.unchecked_growth(&self.fs, placement, length).is_some();
         let mut buffered = None;
@@ -106,7 +110,7 @@ impl Requests {
                         open.check_quota(&fs, placement, length).await?;
                     }
                     if is_privileged {
-                        open.file.drop_privileges(&fs, pid, clears_setuid).await?;
+                        open.file.drop_privileges(&fs, pid, unprivileged).await?;
                     }
                     let admitted = open.admit(&fs, pid, length, clears_setuid).await?;
                     open.buffer(&fs, admitted, placement, &data)?;

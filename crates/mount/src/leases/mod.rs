@@ -42,7 +42,7 @@ mod rooms;
 mod turns;
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
@@ -58,7 +58,7 @@ use self::changes::Behind;
 pub(crate) use self::changes::Changing;
 pub(crate) use self::effect::{Effect, Name};
 use self::kernel_cache::KernelCache;
-use crate::fs::locked;
+use crate::fs::{Fs, locked};
 use crate::requests::notices::Notices;
 
 /// How long a call waits for a lease before it continues without one. Also the delay before a declined lease is
@@ -72,6 +72,8 @@ pub(crate) struct Leases {
     /// Held while inode numbers are being reserved, so that only one such request runs at a time.
     reserving: tokio::sync::Mutex<()>,
     notices: Arc<Notices>,
+    /// The mount, whose buffered writes are committed before a lease is given back.
+    pub(crate) fs: OnceLock<Weak<Fs>>,
 }
 
 #[derive(Default)]
@@ -168,6 +170,7 @@ impl Leases {
             state: Mutex::default(),
             reserving: Default::default(),
             notices,
+            fs: OnceLock::new(),
         })
     }
 
@@ -266,6 +269,9 @@ impl Leases {
         let this = self.clone();
         tokio::spawn(async move {
             sweeps.await;
+            if let Some(fs) = this.fs.get().and_then(Weak::upgrade) {
+                fs.commit_before_others(&leave).await;
+            }
             let mut state = this.state();
             if state.is_of(&session) {
                 leave.iter().for_each(|directory| state.holder.left(*directory));

@@ -9,9 +9,10 @@ use futures::future::OptionFuture;
 use minfs_client::proto::v1::LeaseManner;
 use minfs_client::{Client, Kind, Node};
 use minfs_leases::Mode;
+use tokio::time::timeout;
 
 use super::cache::Tick;
-use super::{Leases, State};
+use super::{Leases, PATIENCE, State};
 use crate::errno::{Result, gone, patiently};
 use crate::fs::Fs;
 use crate::inodes::{Address, ChildName};
@@ -137,6 +138,13 @@ impl Leases {
         }
     }
 
+    /// Takes a read lease on `directory`, unless that would recall another lease.
+    async fn take_if_free(self: &Arc<Self>, directory: u64) {
+        if let Some(answered) = self.ask(directory, (Mode::Read, LeaseManner::IfFree)) {
+            let _ = timeout(PATIENCE, tokio::spawn(answered)).await;
+        }
+    }
+
     /// Counts a lookup miss. If it is time to fetch a page of the listing, returns the name after which that page
     /// starts.
     fn miss(&self, directory: u64, name: &str) -> Option<String> {
@@ -197,7 +205,13 @@ impl Fs {
         let directory = address.target.directory;
         let name = &address.target.path;
         if address.is_present() {
-            self.leases.take(directory, Mode::Read).await;
+            // A directory's attributes are not worth the session of a mount that writes there and does not answer. So
+            // this recalls no lease, and the servers recall softly when the attributes are fetched.
+            if name.is_empty() {
+                self.leases.take_if_free(directory).await;
+            } else {
+                self.leases.take(directory, Mode::Read).await;
+            }
             let needs_name = {
                 let state = self.leases.state();
                 !name.is_empty() && state.is_valid(directory) && state.name(directory, name).is_none()
@@ -230,9 +244,7 @@ impl Fs {
     /// lease, so the result may miss that mount's queued changes.
     pub(crate) async fn glance(&self, address: &Address) -> Result<Node> {
         let directory = address.target.directory;
-        if let Some(answered) = self.leases.ask(directory, (Mode::Read, LeaseManner::IfFree)) {
-            let _ = tokio::spawn(answered).await;
-        }
+        self.leases.take_if_free(directory).await;
         let has_lease = self.leases.state().is_valid(directory);
         if has_lease {
             return self.stat(address).await;

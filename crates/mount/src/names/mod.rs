@@ -213,7 +213,7 @@ impl Fs {
         // Register the inode under the name "/", which cannot collide with a real name.
         self.inodes()
             .remember(ChildName::new(directory, "/".as_ref()), what, attr);
-        Ok((attr, self.open_created(node.inode, node, flags)?))
+        Ok((attr, self.open_created(pid, node.inode, node, flags)?))
     }
 
     /// Creates and opens a file. Returns its attributes and its handle.
@@ -227,7 +227,7 @@ impl Fs {
     ) -> Result<(FileAttr, u64)> {
         loop {
             match self.make(pid, place.clone(), node.clone(), umask).await {
-                Ok((attr, node)) => return Ok((attr, self.open_created(attr.ino.0, node, flags)?)),
+                Ok((attr, node)) => return Ok((attr, self.open_created(pid, attr.ino.0, node, flags)?)),
                 Err(Errno::EEXIST) if !has(flags, OFlags::EXCL) => (),
                 Err(errno) => return Err(errno),
             }

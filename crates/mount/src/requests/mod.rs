@@ -43,8 +43,9 @@ const CHANGES: [&str; 13] = [
     "copy_file_range",
 ];
 
-/// The requests that the root of a personal mount answers without servers, so that `ls -l` and `df` do not wait.
-const ABOUT_MOUNT_POINT: [&str; 5] = ["getattr", "statfs", "opendir", "getxattr", "listxattr"];
+/// The requests that the root of a personal mount answers without servers, so that `ls -l`, `df` and `sync` do
+/// not wait.
+const ABOUT_MOUNT_POINT: [&str; 6] = ["getattr", "statfs", "syncfs", "opendir", "getxattr", "listxattr"];
 
 /// Records whether the process that made a request has received a signal.
 #[derive(Default)]

@@ -104,11 +104,19 @@ impl KubeletLimit {
     }
 }
 
-/// Returns whether a thread has `CAP_CHOWN` or `CAP_FOWNER`. Also returns true if its capabilities cannot be read.
-pub(crate) fn is_capable(thread: u32) -> bool {
-    let status = read_to_string(format!("/proc/{thread}/status")).unwrap_or_default();
-    let capabilities = field(&status, "CapEff:").and_then(|bits| u64::from_str_radix(bits, 16).ok());
-    capabilities.is_none_or(|bits| bits & 0b1001 != 0)
+/// The capabilities `CAP_CHOWN` and `CAP_FOWNER`.
+pub(crate) const OVERRIDES_OWNERS: u64 = 0b1001;
+
+/// The capability `CAP_DAC_OVERRIDE`.
+pub(crate) const OVERRIDES_MODES: u64 = 0b10;
+
+/// Returns whether a thread has one of the capabilities `wanted`, or `None` if its capabilities cannot be read.
+pub(crate) fn is_capable(thread: u32, wanted: u64) -> Option<bool> {
+    let status = read_to_string(format!("/proc/{thread}/status")).ok()?;
+    let capabilities = u64::from_str_radix(field(&status, "CapEff:")?, 16).ok()?;
+    // The root of a user namespace has its capabilities only for the files that are mapped there.
+    let is_limited = wanted == OVERRIDES_MODES && shares_namespace(thread, "self", "user") != Some(true);
+    Some(capabilities & wanted != 0 && !is_limited)
 }
 
 pub(crate) fn is_umount(thread: u32) -> bool {

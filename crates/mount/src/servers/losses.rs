@@ -160,14 +160,14 @@ impl Losses {
         self.sync(ANY, uid, self.clock).is_some()
     }
 
-    /// Returns whether an `fsync` of the mount's root by the user `uid` would report lost writes.
-    pub(crate) fn has_news_for(&self, uid: Uid) -> bool {
-        let is_unseen = |number, uid| {
-            self.last
-                .get(&number)
-                .is_some_and(|loss| loss.seen_by(uid).is_none())
-        };
-        is_unseen(ROOT, uid) || is_unseen(ANY, uid)
+    /// Returns the error that an `fsync` of the mount's root by the user `uid` would report, without clearing it.
+    pub(crate) fn news_for(&self, uid: Uid) -> Option<Errno> {
+        let mut losses = [ROOT, ANY]
+            .into_iter()
+            .filter_map(|number| self.last.get(&number));
+        losses
+            .find(|loss| loss.seen_by(uid).is_none())
+            .map(|loss| loss.errno)
     }
 
     /// Returns the number of files and directories with lost writes that no `fsync` has reported yet.
@@ -185,7 +185,7 @@ impl Fs {
             .get(number)
             // Any account may have queued a change of a name or of attributes.
             .filter(|inode| !inode.has_other_writer && also != Some(ANY))
-            .map(|inode| self.shown(inode.attr).uid);
+            .map(|inode| self.owners.shown_uid(inode.attr.uid));
         let mut above = self.above(number);
         above.extend(also);
         losses.record(number, above, errno, owner);
@@ -194,7 +194,7 @@ impl Fs {
     /// Records that the account `uid` opens a file for writing, so that the owner cannot clear that account's error.
     pub(crate) fn note_writing_account(&self, number: u64, uid: Uid) {
         if let Some(inode) = self.inodes().get(number) {
-            inode.has_other_writer |= uid != Some(self.shown(inode.attr).uid);
+            inode.has_other_writer |= uid != Some(self.owners.shown_uid(inode.attr.uid));
         }
     }
 

@@ -199,3 +199,10 @@ pub const WITH_USER_INDEXES: u32 = 17;
 pub const WITH_SIGN_ON: u32 = 17;
 /// A user can have the right to follow the cluster with a backup, and a backup recalls write leases softly.
 pub const WITH_FOLLOWERS: u32 = 17;
+
+/// Sessions queue for a file lock.
+pub const WITH_LOCK_QUEUES: u32 = 18;
+/// A copy can belong to the user who makes it.
+pub const WITH_OWN_COPIES: u32 = 18;
+/// A read of a directory's attributes recalls its write lease softly.
+pub const WITH_SOFT_STATS: u32 = 18;

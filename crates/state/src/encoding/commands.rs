@@ -98,7 +98,9 @@ pub fn digest(op: &Op) -> u64 {
             Some(Operation::Lease(v1::Lease {
                 action: Some(v1::lease::Action::Reserve(reserve)),
             })) => reserve.lacks_space = false,
-            Some(Operation::Copy(copy)) => (copy.restores, copy.undeletes) = (false, false),
+            Some(Operation::Copy(copy)) => {
+                (copy.restores, copy.undeletes, copy.is_own) = (false, false, false)
+            }
             Some(Operation::Stage(stage)) => (stage.plan, stage.wishes) = (None, None),
             Some(Operation::Write(write)) => {
                 write.plan = None;
@@ -252,9 +254,14 @@ fn upkeep_op_to_proto(op: &UpkeepOp) -> pb::command::Op {
             ended: ended.iter().map(|session| session.0).collect(),
             through: through.0,
         }),
-        UpkeepOp::RecallLeases { directories, need } => P::RecallLeases(pb::RecallLeases {
+        UpkeepOp::RecallLeases {
+            directories,
+            need,
+            is_soft,
+        } => P::RecallLeases(pb::RecallLeases {
             directories: directories.iter().map(|it| it.0).collect(),
             need: *need as u32,
+            is_soft: *is_soft,
         }),
         &UpkeepOp::RevokeLeases(Revocation {
             session,
@@ -402,6 +409,7 @@ fn op_from_proto(op: pb::command::Op) -> Result<Op, DecodeError> {
         P::RecallLeases(c) => UpkeepOp::RecallLeases {
             directories: c.directories.into_iter().map(InodeId).collect(),
             need: need_from_proto(c.need)?,
+            is_soft: c.is_soft,
         },
         P::RevokeLeases(c) => UpkeepOp::RevokeLeases(Revocation {
             session: c.session,
@@ -448,7 +456,11 @@ pub fn applied_to_proto(applied: &Applied) -> pb::Outcome {
             size: *size,
             replaced: replaced.0,
         }),
-        Ok(Outcome::LockConflict { session, lock }) => P::LockConflict(conflict_to_proto(*session, lock)),
+        Ok(Outcome::LockConflict {
+            session,
+            lock,
+            is_waiting,
+        }) => P::LockConflict(conflict_to_proto(*session, lock, *is_waiting)),
         Ok(Outcome::Booked { quota, room }) => P::Booked(super::booked_to_proto(*quota, *room)),
         Ok(Outcome::Changed) => P::Changed(done),
         Ok(Outcome::Postponed) => P::Postponed(done),
@@ -507,6 +519,7 @@ pub fn applied_from_proto(outcome: pb::Outcome) -> Result<Applied, DecodeError> 
             replaced: Stamp(o.replaced),
         }),
         P::LockConflict(o) => Ok(Outcome::LockConflict {
+            is_waiting: o.is_waiting,
             session: SessionId(o.session),
             lock: conflict_from_proto(o),
         }),

@@ -218,7 +218,9 @@ pub(super) fn mount_op_to_proto(op: &MountOp) -> P {
             owner: lock.owner,
             mode: match action {
                 LockAction::Release => v1::LockMode::Unlock,
-                LockAction::Take | LockAction::Test | LockAction::TestOthers => mode_of(lock),
+                LockAction::Take | LockAction::Queue | LockAction::Test | LockAction::TestOthers => {
+                    mode_of(lock)
+                }
             }
             .into(),
             start: lock.start,
@@ -227,6 +229,7 @@ pub(super) fn mount_op_to_proto(op: &MountOp) -> P {
             pid: lock.pid,
             test: matches!(action, LockAction::Test | LockAction::TestOthers),
             ignores_own: *action == LockAction::TestOthers,
+            queues: *action == LockAction::Queue,
         }),
     }
 }
@@ -263,6 +266,7 @@ pub(super) fn lock_from_proto(lock: v1::Lock) -> Result<MountOp, DecodeError> {
                 lock.mode, file.target
             )));
         }
+        (Ok(mode), false) if lock.queues => (LockAction::Queue, mode == v1::LockMode::Exclusive),
         (Ok(mode), false) => (LockAction::Take, mode == v1::LockMode::Exclusive),
         (Ok(mode), true) if lock.ignores_own => (LockAction::TestOthers, mode == v1::LockMode::Exclusive),
         (Ok(mode), true) => (LockAction::Test, mode == v1::LockMode::Exclusive),
@@ -283,7 +287,7 @@ pub(super) fn lock_from_proto(lock: v1::Lock) -> Result<MountOp, DecodeError> {
 
 /// Encodes the existing file lock that conflicts with a requested lock. The message omits the lock's owner and whether
 /// it is a `flock` lock.
-pub fn conflict_to_proto(session: SessionId, lock: &Lock) -> v1::LockConflict {
+pub fn conflict_to_proto(session: SessionId, lock: &Lock, is_waiting: bool) -> v1::LockConflict {
     v1::LockConflict {
         session: session.0,
         mode: mode_of(lock).into(),
@@ -291,6 +295,7 @@ pub fn conflict_to_proto(session: SessionId, lock: &Lock) -> v1::LockConflict {
         end: lock.end,
         pid: lock.pid,
         has_ended: false,
+        is_waiting,
     }
 }
 

@@ -89,7 +89,8 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             at: moment_to_proto(*at),
             to: target_to_proto(to),
             replace: *replace,
-            restores: *purpose != Purpose::Copy,
+            restores: matches!(purpose, Purpose::Restore | Purpose::Undelete),
+            is_own: *purpose == Purpose::OwnCopy,
             undeletes: *purpose == Purpose::Undelete,
         }),
         ClientOp::Restore { from, to } => P::Restore(v1::Restore {
@@ -288,6 +289,7 @@ pub fn operation_from_proto(operation: v1::Operation) -> Result<ClientOp, Decode
             to: target_from_proto(copy.to)?,
             replace: copy.replace,
             purpose: match (copy.restores, copy.undeletes) {
+                (false, _) if copy.is_own => Purpose::OwnCopy,
                 (false, _) => Purpose::Copy,
                 (true, false) => Purpose::Restore,
                 (true, true) => Purpose::Undelete,

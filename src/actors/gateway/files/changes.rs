@@ -306,7 +306,11 @@ async fn result_of(backend: &Backend, call: &Call, outcome: Outcome, size: Size)
         }),
         Outcome::Booked { quota, room } => P::Booked(minfs_state::encoding::booked_to_proto(quota, room)),
         Outcome::Leased { .. } => P::Refusal(minfs_proto::errors::refusals::leased()),
-        Outcome::LockConflict { session, lock } => P::LockConflict(conflict_to_proto(session, &lock)),
+        Outcome::LockConflict {
+            session,
+            lock,
+            is_waiting,
+        } => P::LockConflict(conflict_to_proto(session, &lock, is_waiting)),
         Outcome::Allocated { inode, blocks } => {
             let located = locate_allocated(backend, call, blocks.clone(), size.bytes).await?;
             let located = located.into_iter().map(|(mut located, shards)| {

@@ -15,6 +15,7 @@ use minfs_state::domain::content::holes::holes;
 use minfs_state::domain::history::inode_names::link_count;
 use minfs_state::domain::history::past::{Page, children_at};
 use minfs_state::domain::history::read_versions::place_at;
+use minfs_state::domain::mounts::claims::met_by_read;
 use minfs_state::domain::names::inodes::{ResolvedHandle, resolve};
 use minfs_state::domain::state::{Entry, EntryKind, Stamp};
 use minfs_state::domain::tables::ReadTables;
@@ -56,6 +57,7 @@ pub(super) async fn stat(
     backend.neighbours.raft_node.await_read(call).await?;
     let reader = call.reader(&backend.clock);
     let since_ms = backend.settings.member_since_ms;
+    let session = call.session;
     let stat = move |view: &StateView<'_>| {
         let look = reader.look(view)?;
         let (name, entry, arrival) =
@@ -63,8 +65,11 @@ pub(super) async fn stat(
         check_existed(since_ms, view, entry.inode, at)?;
         let visibility = look.access.visibility_of(view, &entry)?;
         let mut bytes_left = None;
+        let mut leased = None;
         if entry.is_directory() && visibility == Some(Visibility::Whole) {
-            view.note_read(entry.inode, None)?;
+            if let Some(session) = session.filter(|_| at == Stamp::PRESENT) {
+                leased = met_by_read(view, session, entry.inode, None)?;
+            }
             bytes_left = quotas::bytes_left(view, entry.inode)?.filter(|_| at == Stamp::PRESENT);
         }
         let encryption_required = entry.is_directory() && view.counters()?.encryption_required;
@@ -83,16 +88,27 @@ pub(super) async fn stat(
             entry,
             at,
         )?;
-        Ok(v1::Node {
+        let node = v1::Node {
             arrived: arrival.arrived.0,
             renamed: arrival.renamed.0,
             is_being_written: is_being_written && (has_writer || node.md5.is_empty()),
             encryption_required,
             bytes_left,
             ..node
-        })
+        };
+        Ok((node, leased))
     };
-    backend.scanner.scan(call, stat).await
+    let (node, leased) = backend.scanner.scan(call, stat.clone()).await?;
+    let Some(directory) = leased else {
+        return Ok(node);
+    };
+    // Changes that a mount has queued inside the directory affect only its times and totals. Those are not worth the
+    // session of a mount that does not answer, because `find` also reads them for a directory that it skips.
+    Box::pin(async {
+        backend.scanner.ask_for(call, directory).await?;
+        Ok(backend.scanner.scan(call, stat).await?.0)
+    })
+    .await
 }
 
 /// Converts a block from the old protocol's `BlockLocations` into a `v1::Block` of `size` bytes.

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use minfs_proto::admin::{
     ExplainedRight, FindUsersRequest, FindUsersResponse, KeyInfo, ListUsersResponse, User,
 };
+use minfs_proto::ids::InodeId;
 use minfs_proto::limits::MAX_FOUND_USERS;
 use minfs_security::Secrets;
 use minfs_state::domain::access::indexes;
 use minfs_state::domain::access::people::{self, Standing};
-use minfs_state::domain::access::rights::{is_below, is_follower, s3_actions};
+use minfs_state::domain::access::rights::{is_below, is_follower, real_path, s3_actions};
 use minfs_state::domain::command::Refusal;
 use minfs_state::domain::state::{self, Index, Right, RuleSet};
 use minfs_state::domain::tables::ReadTables;
@@ -64,6 +65,12 @@ pub(super) async fn find_users(
             let own = access.user().map(|user| user_to_proto(view, user.clone()));
             request.among(Vec::from_iter(own.transpose()?))
         };
+        if request.directory != 0 {
+            let path = real_path(view, InodeId(request.directory), "")?;
+            found.directory_path = path
+                .filter(|path| access.visibility(path).is_some())
+                .unwrap_or_default();
+        }
         if !request.explain.is_empty() {
             let may_see = found.sees_all || access.is_by(&request.explain);
             if !may_see || !explain(view, secrets.as_deref(), &request.explain, &mut found)? {

@@ -39,8 +39,8 @@ pub(crate) struct Cp {
     /// Copy directories and everything below them; symbolic links stay links
     #[arg(short, long, visible_short_alias = 'R')]
     recursive: bool,
-    /// Like -r, but also copy all mode bits, even onto files and directories that already exist. When run as root, also
-    /// preserve owners
+    /// Like -r, but also copy all mode bits, even onto files and directories that already exist. When run as root, or
+    /// inside the cluster by its administrator, also preserve owners
     #[arg(short, long)]
     archive: bool,
     /// Do not replace existing files
@@ -118,6 +118,9 @@ impl Cp {
         copying.filter = self.patterns.filter()?;
         if self.archive {
             copying = copying.archiving();
+        }
+        if !to.location.is_local() && sources.iter().all(|from| remote_path(from).is_some()) {
+            copying.keep_owners_of_administrator().await;
         }
         let mut report = Report::default();
         let mut tasks = VecDeque::new();

@@ -118,8 +118,7 @@ impl Sync {
             return Err(from.not_a_directory());
         }
         if let (Location::Remote(from), Location::Remote(to)) = (&mut from, &to) {
-            // A copy inside the cluster always preserves owners, so compare the owners too.
-            copying.owners = true;
+            copying.keep_owners_of_administrator().await;
             // Resolve the source path now. It may pass through a link inside the destination, which this sync may
             // delete.
             let real = copying.real_paths.of(source.client(), &from.path, true).await?;

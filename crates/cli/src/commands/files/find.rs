@@ -197,13 +197,13 @@ impl Find {
         let paths = glob::expand_or_root(&client, &self.paths).await?;
         let mut printer = Printer::new(self.long, Units::default(), out);
         let mut all = Vec::new();
-        let mut print = |entries: Vec<ListingRow>| {
+        let mut print = async |entries: Vec<ListingRow>| {
             match (out.json(), self.print0) {
                 (true, _) => all.extend(entries),
                 (false, true) => entries
                     .iter()
                     .for_each(|entry| out.text(&format!("{}\0", entry.path))),
-                (false, false) => printer.print(out, &entries, |entry| &entry.path),
+                (false, false) => printer.print(&client, out, &entries, |entry| &entry.path).await,
             }
             if out.closed() {
                 ControlFlow::Break(())
@@ -219,7 +219,9 @@ impl Find {
             };
             let enters = self.enters(&node, 0);
             if self.passes(name_of(&path), &node, 0)
-                && print(vec![ListingRow::new(path.clone(), node, client.moment())]).is_break()
+                && print(vec![ListingRow::new(path.clone(), node, client.moment())])
+                    .await
+                    .is_break()
             {
                 break;
             }
@@ -227,7 +229,7 @@ impl Find {
                 let visit = |(directory, depth)| self.visit(&client, directory, depth);
                 let mut directories = walk((path, 1), self.jobs.get(), visit);
                 while let Some(entries) = directories.try_next().await? {
-                    if print(entries).is_break() {
+                    if print(entries).await.is_break() {
                         break;
                     }
                 }

@@ -97,7 +97,7 @@ impl Ls {
             out.document(&json!({"entries": entries, "directories": listed}));
             return Ok(Exit::Ok);
         }
-        printer.print(out, &entries, |entry| &entry.path);
+        printer.print(client, out, &entries, |entry| &entry.path).await;
         for (number, path) in directories.into_iter().enumerate() {
             if number > 0 || !entries.is_empty() {
                 out.line("");
@@ -158,7 +158,7 @@ async fn list(client: &Client, out: &mut Output, printer: &mut Printer, path: &s
         return Ok(list_json(client, out, path, entries, pages).await);
     }
     loop {
-        printer.print(out, &entries, |entry| &entry.name);
+        printer.print(client, out, &entries, |entry| &entry.name).await;
         if pages.is_none() || out.closed() {
             return Ok(Exit::Ok);
         }
@@ -225,7 +225,7 @@ async fn list_tree(
         if out.json() {
             all.extend(entries);
         } else {
-            printer.print(out, &entries, |entry| &entry.path);
+            printer.print(client, out, &entries, |entry| &entry.path).await;
         }
         if out.closed() {
             break;

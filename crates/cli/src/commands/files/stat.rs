@@ -64,7 +64,10 @@ impl Stat {
             }
             out.document(&document);
         } else {
-            print_stat(out, &entry, &node, &since, self.at.is_given(), scheme);
+            let mut accounts = Accounts::read();
+            accounts.look_up(&client, [node.uid]).await;
+            let owner = accounts.owner(node.uid, node.gid);
+            print_stat(out, &entry, &node, owner, &since, self.at.is_given(), scheme);
         }
         Ok(Exit::Ok)
     }
@@ -90,6 +93,7 @@ fn print_stat(
     out: &mut Output,
     entry: &ListingRow,
     node: &Node,
+    owner: String,
     since: &str,
     past: bool,
     scheme: Option<Scheme>,
@@ -130,7 +134,7 @@ fn print_stat(
             mode_text(entry.letter, entry.mode_bits)
         ),
     );
-    field("owner", Accounts::read().owner(entry.uid, entry.gid));
+    field("owner", owner);
     field("since", since.to_owned());
     if let Some(scheme) = scheme {
         let data = scheme.data();

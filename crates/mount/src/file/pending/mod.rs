@@ -42,7 +42,8 @@ const MAX_RANGES_OF_BLOCK: usize = 60;
 const DELAY: Duration = Duration::from_millis(200);
 const MAX_DELAY: Duration = Duration::from_millis(600);
 
-/// How long to wait for the second part of an append that the kernel has split into two requests.
+/// How long to wait for the second part of an append that the kernel has split into two requests. A part that comes
+/// later is committed only if nobody else has appended meanwhile.
 const REST_WITHIN: Duration = Duration::from_millis(500);
 
 /// Where in the file the data of a write belongs.
@@ -53,6 +54,8 @@ pub(crate) enum Placement {
     End,
     /// Append the data, but the kernel may have split the `write` call, so the next request may contain the rest.
     EndWithMore,
+    /// Append the data, which may be the rest of a split `write` call.
+    MaybeRest,
 }
 
 /// What the decisions need to know about the session that commits a write. Sizes are in bytes.
@@ -86,6 +89,8 @@ pub(super) struct Commit<S> {
     pub patch: Patch,
     pub room: Option<OwnedSemaphorePermit>,
     pub turn: oneshot::Receiver<Turn>,
+    /// Whether the patch begins with the rest of an append whose first part ended the previous commit.
+    pub is_rest: bool,
 }
 
 /// What to do with a commit, once all earlier commits have finished.
@@ -101,6 +106,8 @@ pub(super) struct Pending<S> {
     /// The unfinished commits, oldest first. Only the first one has got its turn.
     sealed: VecDeque<Sealed>,
     collecting: Option<Batch<S>>,
+    /// The thread whose append may be incomplete, although it has been sealed.
+    overdue: Option<u32>,
 }
 
 struct Sealed {
@@ -118,6 +125,8 @@ struct Batch<S> {
     split: Option<(u32, Instant)>,
     /// Whether the batch must be sealed as soon as that append is complete.
     is_due: bool,
+    /// See [`Commit::is_rest`].
+    is_rest: bool,
     room: OwnedSemaphorePermit,
     clears_setuid: bool,
     began: Instant,
@@ -138,6 +147,7 @@ impl<S: WriteSession> Pending<S> {
         Self {
             sealed: VecDeque::new(),
             collecting: None,
+            overdue: None,
         }
     }
 
@@ -165,8 +175,8 @@ impl<S: WriteSession> Pending<S> {
         let continued = self.collecting.as_ref().filter(fits);
         let mut at = match (request.placement, continued) {
             (Placement::At(offset), _) => offset,
-            (Placement::End | Placement::EndWithMore, Some(batch)) => batch.dirty.end(),
-            (Placement::End | Placement::EndWithMore, None) => self.size_after(size),
+            (_, Some(batch)) => batch.dirty.end(),
+            (_, None) => self.size_after(size),
         };
         // If the servers rejected the commit later, the other writes in the batch would be lost too.
         if at + request.data.len() as u64 > request.session.max_file_size().max(size) {
@@ -176,6 +186,8 @@ impl<S: WriteSession> Pending<S> {
         if continued.is_none() {
             commits.extend(self.seal());
         }
+        let is_rest =
+            self.overdue.take() == Some(request.thread) && request.placement == Placement::MaybeRest;
         let block_size = request.session.block_size();
         let mut rest = request.data;
         while !rest.is_empty() {
@@ -192,6 +204,7 @@ impl<S: WriteSession> Pending<S> {
             };
             batch.dirty.write(at, &rest[..length], block_size);
             batch.clears_setuid |= request.clears_setuid;
+            batch.is_rest |= is_rest;
             batch.time = request.time;
             batch.split = (request.placement == Placement::EndWithMore).then_some((request.thread, now));
             at += length as u64;
@@ -215,7 +228,11 @@ impl<S: WriteSession> Pending<S> {
     fn seal(&mut self) -> Option<Commit<S>> {
         let mut batch = self.collecting.take()?;
         let patch = batch.take_patch();
-        Some(self.push(batch.session, patch, Some(batch.room)))
+        self.overdue = batch.split.map(|(thread, _)| thread);
+        Some(Commit {
+            is_rest: batch.is_rest,
+            ..self.push(batch.session, patch, Some(batch.room))
+        })
     }
 
     /// Seals the batch. If that could tear a split append, the batch becomes [due](Self::is_due) instead.
@@ -245,10 +262,10 @@ impl<S: WriteSession> Pending<S> {
     /// Records that `thread` is not in a `write` call, so that nobody waits for the rest of its last append. `None`
     /// stands for all threads.
     pub fn note_not_writing(&mut self, thread: Option<u32>) {
+        let is_meant = |writer: u32| thread.is_none_or(|it| it == writer);
+        self.overdue.take_if(|writer| is_meant(*writer));
         if let Some(batch) = &mut self.collecting {
-            batch
-                .split
-                .take_if(|(writer, _)| thread.is_none_or(|it| it == *writer));
+            batch.split.take_if(|(writer, _)| is_meant(*writer));
         }
     }
 
@@ -265,6 +282,7 @@ impl<S: WriteSession> Pending<S> {
             patch,
             room,
             turn,
+            is_rest: false,
         }
     }
 
@@ -391,6 +409,7 @@ impl<S: WriteSession> Batch<S> {
             appends,
             split: None,
             is_due: false,
+            is_rest: false,
             room,
             clears_setuid: false,
             began: now,

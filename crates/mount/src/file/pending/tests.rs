@@ -197,7 +197,9 @@ impl Model {
             let ends_call = placement == Placement::End && n + 1 == data.len();
             self.note(match placement {
                 Placement::At(at) => Effect::Put(at + n as u64, byte),
-                Placement::End | Placement::EndWithMore => Effect::Append { byte, ends_call },
+                Placement::End | Placement::EndWithMore | Placement::MaybeRest => {
+                    Effect::Append { byte, ends_call }
+                }
             });
         }
     }
@@ -401,6 +403,22 @@ fn an_append_whose_rest_never_comes_is_committed() {
         mount.flush();
     }
     assert_eq!(mount.sealed_bytes(), [5, 5, 5]);
+}
+
+#[test]
+fn a_late_rest_is_marked_but_the_next_call_is_not() {
+    for is_next_call in [false, true] {
+        let mut mount = Mount::new(8, u64::MAX);
+        mount.write(Placement::EndWithMore, b"first").unwrap();
+        mount.wait(600);
+        if is_next_call {
+            mount.pending.note_not_writing(Some(WRITER));
+        }
+        mount.write(Placement::MaybeRest, b"rest").unwrap();
+        mount.flush();
+        let marks = Vec::from_iter(mount.commits.iter().map(|commit| commit.is_rest));
+        assert_eq!(marks, [false, !is_next_call]);
+    }
 }
 
 #[test]

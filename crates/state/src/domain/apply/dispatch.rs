@@ -275,7 +275,16 @@ pub(super) fn perform_upkeep_op<T: Tables>(
         UpkeepOp::NoteKeyUses { keys } => users::note_uses(tables, now, keys),
         UpkeepOp::ResealKey { user, id, sealed } => users::reseal(tables, user, id, sealed),
         UpkeepOp::TidySessions { ended, through } => sessions::tidy(tables, now, ended, *through),
-        UpkeepOp::RecallLeases { directories, need } => {
+        UpkeepOp::RecallLeases {
+            directories,
+            need,
+            is_soft: true,
+        } => leases::ask_for(tables, now, directories, *need),
+        UpkeepOp::RecallLeases {
+            directories,
+            need,
+            is_soft: false,
+        } => {
             let needs = directories.iter().map(|directory| (directory.0, *need));
             leases::recall(
                 tables,

@@ -50,10 +50,10 @@ pub(crate) fn guarded<'t, T: Tables>(
     let met = || {
         let of_quotas = quota_needs(tables, &mut needs, quotas, is_refused)?;
         for &directory in &of_quotas {
-            if table::may_return(&Leases(&*tables), now_ms, directory)? {
+            if table::may_return(&Leases(&*tables), now_ms, (directory, Need::Flush))? {
                 tables.roll_back()?;
                 for &directory in &of_quotas {
-                    table::recall_softly(&mut Leases(&mut *tables), now_ms, directory)?;
+                    table::recall_softly(&mut Leases(&mut *tables), now_ms, (directory, Need::Flush))?;
                 }
                 return Ok(Some((directory, Need::Flush)));
             }

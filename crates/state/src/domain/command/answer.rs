@@ -57,12 +57,14 @@ pub enum Outcome {
         /// The stamp of the version that the write replaced.
         replaced: Stamp,
     },
-    /// Nothing was changed, because the requested file lock conflicts with an existing lock.
+    /// The requested file lock was not granted, because it conflicts with another lock.
     LockConflict {
         /// The session that holds the conflicting lock.
         session: SessionId,
         /// The conflicting lock. Its owner and kind are not filled in.
         lock: Lock,
+        /// Whether the session does not hold the lock yet, but is ahead in the queue for it.
+        is_waiting: bool,
     },
     /// The session got a write lease on a directory that is subject to a quota, and a share of that quota was booked
     /// for it.

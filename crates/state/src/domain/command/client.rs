@@ -272,6 +272,8 @@ pub enum Purpose {
     /// An ordinary copy, which creates a new entry.
     #[default]
     Copy,
+    /// Like `Copy`, but the copy belongs to the calling user instead of the source's owner.
+    OwnCopy,
     /// The copy is part of a restore: it also gets the protection and the settings that the source had at the restored
     /// moment.
     Restore,

@@ -155,6 +155,8 @@ pub enum LeaseOp {
 pub enum LockAction {
     /// Takes the lock, unless it conflicts with an existing lock.
     Take,
+    /// Like `Take`, but yields to the sessions that have waited longer, and records a wait after a conflict.
+    Queue,
     /// Looks for a conflicting lock, and changes nothing.
     Test,
     /// Looks for a conflicting lock in other sessions only, and changes nothing.

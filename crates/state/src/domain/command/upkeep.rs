@@ -213,6 +213,8 @@ pub enum UpkeepOp {
         directories: Vec<minfs_proto::ids::InodeId>,
         /// The kind of access that is needed in these directories.
         need: Need,
+        /// Whether a mount that does not answer keeps its leases and its session.
+        is_soft: bool,
     },
     /// Revokes leases that a mount did not return in time.
     RevokeLeases(Revocation),

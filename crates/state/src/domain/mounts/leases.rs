@@ -144,7 +144,19 @@ pub(crate) fn flush_of_user<T: Tables>(
 
 /// Recalls all write leases softly.
 pub(crate) fn ask_to_flush<T: Tables>(tables: &mut T, now_ms: i64) -> Result<Applied, T::Error> {
-    table::recall_softly(&mut Leases(tables), now_ms, InodeId::ROOT.0)?;
+    ask_for(tables, now_ms, &[InodeId::ROOT], Need::Flush)
+}
+
+/// Recalls softly the leases that conflict with `need` in `directories`.
+pub(crate) fn ask_for<T: Tables>(
+    tables: &mut T,
+    now_ms: i64,
+    directories: &[InodeId],
+    need: Need,
+) -> Result<Applied, T::Error> {
+    for directory in directories {
+        table::recall_softly(&mut Leases(&mut *tables), now_ms, (directory.0, need))?;
+    }
     Ok(Ok(Outcome::Changed))
 }
 

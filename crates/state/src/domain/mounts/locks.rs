@@ -9,6 +9,7 @@
 use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
 
+use super::lock_queue;
 use crate::domain::access::rights::Access;
 use crate::domain::command::{Applied, Credential, Handle, LockAction, Outcome, Refusal, Subject};
 use crate::domain::formats::WITH_REVOCABLE_LOCKS;
@@ -114,51 +115,77 @@ pub(crate) fn lock<T: Tables>(
 ) -> Result<Applied, T::Error> {
     let session = allowed!(session_of(tables, context)?);
     // Releasing a lock needs no checks. It must work even if the file is gone or the user has lost the rights to it.
+    let mut obstacle = None;
     if action != LockAction::Release {
-        let right = if action == LockAction::Take {
-            right_for(&lock)
-        } else {
-            Right::Read
-        };
-        let found = allowed!(resolve(tables, context.access.to(right), file, Stamp::PRESENT)?);
-        allowed!(check_not_revoked(tables, context, file)?);
-        while let Some((holder, met)) = conflict(tables, session.id, file.inode, &lock, action)? {
-            if holder.id == session.id || may_keep(tables, context, &holder, &found, &met)? {
-                // Do not reveal which owner inside the holding session has the lock.
-                let lock = Lock {
-                    owner: 0,
-                    is_flock: false,
-                    ..met
-                };
-                return Ok(Ok(Outcome::LockConflict {
-                    session: holder.id,
-                    lock,
-                }));
-            }
-            let old = tables.hold(file.inode, holder.id)?;
-            let revoked = Hold {
-                locks: Vec::new(),
-                is_revoked: true,
-            };
-            allowed!(put_hold(tables, holder, file.inode, old.as_ref(), &revoked)?);
-        }
+        obstacle = allowed!(held_by_other(tables, context, session.id, file, &lock, action)?);
     }
     let old = tables.hold(file.inode, session.id)?;
-    let held = old.as_ref().map_or(&[][..], |hold| &hold.locks);
-    let locks = match action {
-        LockAction::Take => with(held, lock),
-        LockAction::Release if old.is_some() => without(held, &lock),
+    let mut hold = old.clone().unwrap_or_default();
+    let mut is_waiting = false;
+    if action == LockAction::Queue && obstacle.is_none() {
+        obstacle = lock_queue::ahead(tables, context.now_ms, file.inode, (session.id, &hold), &lock)?;
+        is_waiting = obstacle.is_some();
+    }
+    if let Some((holder, met)) = obstacle {
+        if action == LockAction::Queue && holder != session.id {
+            lock_queue::join(&mut hold, lock, context.now_ms);
+            allowed!(put_hold(tables, session, file.inode, old.as_ref(), &hold)?);
+        }
+        // Do not reveal which owner inside the other session has the lock.
+        let lock = Lock {
+            owner: 0,
+            is_flock: false,
+            ..met
+        };
+        return Ok(Ok(Outcome::LockConflict {
+            session: holder,
+            lock,
+            is_waiting,
+        }));
+    }
+    match action {
+        LockAction::Take | LockAction::Queue => {
+            hold.locks = with(&hold.locks, lock);
+            lock_queue::leave(&mut hold, &lock);
+        }
+        LockAction::Release if old.is_some() => hold.locks = without(&hold.locks, &lock),
         LockAction::Release | LockAction::Test | LockAction::TestOthers => return Ok(Ok(Outcome::Changed)),
+    }
+    Ok(put_hold(tables, session, file.inode, old.as_ref(), &hold)?.map(|()| Outcome::Changed))
+}
+
+/// A lock, and the session that holds it or waits for it.
+pub(super) type Obstacle = (SessionId, Lock);
+
+/// Checks the caller's right to `lock`, and returns a conflicting lock of another owner. Revokes the conflicting locks
+/// whose users have lost their right.
+fn held_by_other<T: Tables>(
+    tables: &mut T,
+    context: ChangeContext<'_>,
+    id: SessionId,
+    file: &Handle,
+    lock: &Lock,
+    action: LockAction,
+) -> Result<Result<Option<Obstacle>, Refusal>, T::Error> {
+    let right = if matches!(action, LockAction::Take | LockAction::Queue) {
+        right_for(lock)
+    } else {
+        Right::Read
     };
-    let is_revoked = old.as_ref().is_some_and(|hold| hold.is_revoked);
-    let held = put_hold(
-        tables,
-        session,
-        file.inode,
-        old.as_ref(),
-        &Hold { locks, is_revoked },
-    )?;
-    Ok(held.map(|()| Outcome::Changed))
+    let found = allowed!(resolve(tables, context.access.to(right), file, Stamp::PRESENT)?);
+    allowed!(check_not_revoked(tables, context, file)?);
+    while let Some((holder, met)) = conflict(tables, id, file.inode, lock, action)? {
+        if holder.id == id || may_keep(tables, context, &holder, &found, &met)? {
+            return Ok(Ok(Some((holder.id, met))));
+        }
+        let old = tables.hold(file.inode, holder.id)?;
+        let revoked = Hold {
+            is_revoked: true,
+            ..Hold::default()
+        };
+        allowed!(put_hold(tables, holder, file.inode, old.as_ref(), &revoked)?);
+    }
+    Ok(Ok(None))
 }
 
 fn right_for(lock: &Lock) -> Right {
@@ -230,10 +257,8 @@ fn conflict<T: ReadTables>(
 ) -> Result<Option<(Session, Lock)>, T::Error> {
     for (session, hold) in tables.holds(inode)? {
         let is_in_the_way = |lock: &Lock| {
-            lock.is_flock == wanted.is_flock
-                && (session != id || lock.owner != wanted.owner && action != LockAction::TestOthers)
-                && (lock.is_exclusive || wanted.is_exclusive)
-                && overlap(lock, wanted)
+            (session != id || lock.owner != wanted.owner && action != LockAction::TestOthers)
+                && excludes(lock, wanted)
         };
         if let Some(lock) = hold.locks.into_iter().find(is_in_the_way)
             && let Some(holder) = tables.session(session)?.filter(|session| !session.has_ended)
@@ -244,7 +269,12 @@ fn conflict<T: ReadTables>(
     Ok(None)
 }
 
-fn overlap(a: &Lock, b: &Lock) -> bool {
+/// Returns whether two owners cannot hold these locks at the same time.
+pub(super) fn excludes(a: &Lock, b: &Lock) -> bool {
+    a.is_flock == b.is_flock && (a.is_exclusive || b.is_exclusive) && overlap(a, b)
+}
+
+pub(super) fn overlap(a: &Lock, b: &Lock) -> bool {
     a.start <= b.end && b.start <= a.end
 }
 

@@ -15,6 +15,7 @@ use crate::domain::history::past::ChangeContext;
 use crate::domain::state::{Attributes, Entry};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::object_lock::fields_of;
+use crate::domain::tree::walk::Dentry;
 
 /// The bit of a directory's mode that gives new entries its group.
 const SETGID: u32 = 0o2000;
@@ -141,6 +142,36 @@ fn without(json: &Vec<u8>, fields: &[&str]) -> Vec<u8> {
         0 => Vec::new(),
         _ => serde_json::to_vec(&left).unwrap_or_default(),
     }
+}
+
+/// Gives `copy` the owner and the group that an upload to `place` would have. An administrator's copy keeps its owner.
+pub(crate) fn give_to_caller<T: ReadTables>(
+    tables: &T,
+    context: ChangeContext<'_>,
+    copy: &mut Entry,
+    place: &Dentry,
+) -> Result<(), T::Error> {
+    let Some(caller) = context.access.owner().filter(|(uid, _)| *uid != 0) else {
+        return Ok(());
+    };
+    let ids = |entry: &Entry| (entry.attributes.uid, entry.attributes.gid);
+    let original = ids(copy);
+    (copy.attributes.uid, copy.attributes.gid) = place.entry.as_ref().map_or(caller, ids);
+    if place.entry.is_none() {
+        inherit_group(
+            tables,
+            context,
+            place.directory,
+            copy,
+            &AttributeChange::default(),
+        )?;
+    }
+    if ids(copy) != original && !copy.is_directory() {
+        // A program must not run with the rights of its new owner.
+        copy.attributes.mode = without_setuid(copy.attributes.mode);
+        remove(&mut copy.attributes, &["owner"], &[CAPABILITY]);
+    }
+    Ok(())
 }
 
 /// Gives a new entry the group of its `directory` if the directory has the setgid bit, unless `change` specifies a

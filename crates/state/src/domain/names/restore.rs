@@ -38,7 +38,7 @@ use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
 use minfs_proto::objects::object_keys::{IMPLICIT, LIFECYCLE, RESTORING, VERSION_MOMENTS, VERSIONING};
 
-use super::carry::{Operation, carry};
+use super::carry::{Operation, carry, give_to_caller};
 use crate::domain::access::rights::{Access, real_path};
 use crate::domain::blocks::pieces::add_references;
 use crate::domain::blocks::replicas::discard_open_writes;
@@ -73,7 +73,7 @@ pub(crate) fn copy<T: Tables>(
     at: Stamp,
     to: &Target,
     may_replace: bool,
-    purpose: Purpose,
+    mut purpose: Purpose,
 ) -> Result<Applied, T::Error> {
     let to_read = context.access.to(Right::Read);
     let source = allowed!(
@@ -91,6 +91,10 @@ pub(crate) fn copy<T: Tables>(
         && (!may_replace || old.is_directory() || source.is_directory())
     {
         return Ok(Err(Refusal::already_exists(format!("already exists: {to}"))));
+    }
+    if purpose == Purpose::OwnCopy {
+        give_to_caller(tables, context, &mut source, &place)?;
+        purpose = Purpose::Copy;
     }
     let demand = context.access.to(Right::Administer);
     let administers = !source.is_directory()

@@ -30,7 +30,7 @@ pub use blocks::{
 pub use corrections::{CLOCK_TOLERANCE_MS, Corrections};
 pub use data_server::{ALL_OWN, DataServer, ServerMode, ServerStatus};
 pub use limits::{Reservation, Reserved};
-pub use mounts::{HIDDEN, Hold, Lock, Names, Session, SessionId, Special, Time, Unlinked, Writer};
+pub use mounts::{HIDDEN, Hold, Lock, LockWait, Names, Session, SessionId, Special, Time, Unlinked, Writer};
 pub use object_lock::{BucketLock, LockClock, LockTime, ObjectLock, Period, RetentionMode, Tenure};
 pub use stamp::Stamp;
 pub use storage::Storage;

@@ -78,6 +78,19 @@ pub struct Hold {
     /// Whether the session's locks on this file were revoked. The mount may not know that yet, so it may neither write
     /// nor lock the file.
     pub is_revoked: bool,
+    /// The session's place in the queue for a lock on the file.
+    pub wait: Option<LockWait>,
+}
+
+/// A session's wait for a lock that another session holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LockWait {
+    /// The wanted lock.
+    pub lock: Lock,
+    /// When the wait began, in Unix milliseconds.
+    pub since_ms: i64,
+    /// When the session last asked for a lock on the file, in Unix milliseconds.
+    pub asked_ms: i64,
 }
 
 /// An advisory lock.

@@ -5,7 +5,7 @@ use minfs_proto::ids::InodeId;
 use prost::Message;
 
 use super::{decode, encode};
-use crate::domain::state::{Hold, Lock, Names, Session, SessionId, Stamp, Time, Unlinked};
+use crate::domain::state::{Hold, Lock, LockWait, Names, Session, SessionId, Stamp, Time, Unlinked};
 use crate::storage::StorageError;
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -46,6 +46,18 @@ struct HoldRecord {
     locks: Vec<LockRecord>,
     #[prost(bool, tag = "2")]
     is_revoked: bool,
+    #[prost(message, optional, tag = "3")]
+    wait: Option<LockWaitRecord>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct LockWaitRecord {
+    #[prost(message, required, tag = "1")]
+    lock: LockRecord,
+    #[prost(int64, tag = "2")]
+    since_ms: i64,
+    #[prost(int64, tag = "3")]
+    asked_ms: i64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -125,9 +137,15 @@ pub fn encode_hold(hold: &Hold) -> Vec<u8> {
         end: lock.end,
         pid: lock.pid,
     };
-    let locks = hold.locks.iter().map(record).collect();
-    let is_revoked = hold.is_revoked;
-    encode(&HoldRecord { locks, is_revoked })
+    encode(&HoldRecord {
+        locks: hold.locks.iter().map(record).collect(),
+        is_revoked: hold.is_revoked,
+        wait: hold.wait.map(|wait| LockWaitRecord {
+            lock: record(&wait.lock),
+            since_ms: wait.since_ms,
+            asked_ms: wait.asked_ms,
+        }),
+    })
 }
 
 pub fn decode_hold(bytes: &[u8]) -> Result<Hold, StorageError> {
@@ -140,9 +158,15 @@ pub fn decode_hold(bytes: &[u8]) -> Result<Hold, StorageError> {
         end: record.end,
         pid: record.pid,
     };
-    let locks = record.locks.into_iter().map(lock).collect();
-    let is_revoked = record.is_revoked;
-    Ok(Hold { locks, is_revoked })
+    Ok(Hold {
+        locks: record.locks.into_iter().map(lock).collect(),
+        is_revoked: record.is_revoked,
+        wait: record.wait.map(|wait| LockWait {
+            lock: lock(wait.lock),
+            since_ms: wait.since_ms,
+            asked_ms: wait.asked_ms,
+        }),
+    })
 }
 
 pub fn encode_names(names: &Names) -> Vec<u8> {

@@ -17,6 +17,7 @@ use crate::domain::state::{HIDDEN, Lock, Right, SessionId, Special, Time};
 mod bookings;
 mod format_15;
 mod leases;
+mod queues_and_owners;
 mod random;
 mod undo;
 

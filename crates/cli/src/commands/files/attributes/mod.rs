@@ -40,7 +40,7 @@ pub(crate) struct Chmod {
 /// Change owner and group
 #[derive(Debug, Args)]
 pub(crate) struct Chown {
-    /// USER, USER:GROUP or :GROUP, as names on this machine or as numbers
+    /// USER, USER:GROUP or :GROUP, as names on this machine or as numbers. USER can also be a MinFS user
     owner: String,
     #[command(flatten)]
     pub(crate) paths: Paths,
@@ -71,8 +71,12 @@ impl Chown {
             None => (self.owner.as_str(), None),
         };
         let user = Some(user).filter(|user| !user.is_empty() || group.is_none());
+        let uid = match user {
+            Some(user) => Some(accounts.uid_of(client, user).await?),
+            None => None,
+        };
         let change = AttributeChange {
-            uid: user.map(|user| accounts.users.number(user)).transpose()?,
+            uid,
             gid: group.map(|group| accounts.groups.number(group)).transpose()?,
             ..AttributeChange::default()
         };

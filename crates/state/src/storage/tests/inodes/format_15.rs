@@ -311,6 +311,7 @@ fn the_new_fields_and_commands_do_not_change() {
     let hold = Hold {
         locks: Vec::new(),
         is_revoked: true,
+        wait: None,
     };
     assert_eq!(codec::encode_hold(&hold), b"\x10\x01", "{BUMP}");
 

@@ -250,7 +250,12 @@ fn returned_steps_take_reserved_inodes_stop_at_a_refusal_and_keep_their_bytes() 
     let need = Need::Read;
     let ops = [
         Op::Session(group),
-        UpkeepOp::RecallLeases { directories, need }.into(),
+        UpkeepOp::RecallLeases {
+            directories,
+            need,
+            is_soft: false,
+        }
+        .into(),
         UpkeepOp::RevokeLeases(Revocation {
             session: session.0,
             recall: 1,

@@ -247,7 +247,7 @@ proptest! {
             let action = if mode == 0 { LockAction::Release } else { LockAction::Take };
             let is_in_the_way = |other: usize| other != owner && owners[other][bytes.clone()].iter().any(|had| had + mode > 2);
             match rig.step(sessions[owner % 2], lock_op(&file, lock, action)).unwrap() {
-                Outcome::LockConflict { session, lock } => {
+                Outcome::LockConflict { session, lock, .. } => {
                     let other = lock.pid as usize;
                     let had = 1 + u8::from(lock.is_exclusive);
                     prop_assert!(is_in_the_way(other) && session == sessions[other % 2]);
