@@ -22,7 +22,7 @@ from os import O_APPEND, O_CREAT, O_DSYNC, O_RDONLY, O_RDWR, O_TRUNC, O_WRONLY, 
 from pathlib import Path
 
 from harness import BUSY, EVENTUALLY, KIB, Mount, check, ended, local, main, opened, python, refused, remote, sync, together, until
-from harness import repeating, run, write_durably
+from harness import frozen, repeating, run, write_durably
 
 SEED, ROUNDS = int(os.environ.get("MINFS_MOUNT_SEED", "1")), int(os.environ.get("MINFS_MOUNT_ROUNDS", "3"))
 SECONDS = float(os.environ.get("MINFS_MOUNT_SECONDS", "1.5"))
@@ -285,6 +285,28 @@ def a_detached_mount_sees_a_truncation(a, b):
         ended(detached.process)
 
 
+@check
+def beside_writes_a_moved_or_detached_mount_sees_a_truncation(a, b):
+    for is_moved in (True, False):
+        write_durably(a / "f", b"x" * 30_000)
+        old, new = local(), local()
+        (old / "mount").mkdir()
+        with Mount(remote(a), at=old / "mount") as mount:
+            with opened(mount.path / "f") as reader, repeating(lambda: os.pwrite(reader, b"x", 0)):
+                if is_moved:
+                    old.rename(new)
+                else:
+                    run("fusermount3", "-uz", mount.path)
+                for size in range(20_000, 10_000, -1000):
+                    os.truncate(a / "f", size)
+                    assert os.pread(reader, 64 * KIB, 0) == b"x" * size
+                    assert os.lseek(reader, 0, SEEK_END) == size
+            if is_moved:
+                new.rename(old)
+            else:
+                ended(mount.process)
+
+
 @contextlib.contextmanager
 def by_sendfile(file):
     def shows(content):
@@ -410,6 +432,41 @@ def a_sync_of_the_mount_tears_no_append(a, b):
         fcntl.fcntl(file, fcntl.F_SETFL, O_APPEND)
         for _ in range(1000):
             os.write(file, b"x" * 5000)
+
+
+# The second part of its append comes from a page that is not in memory yet.
+STALLED_APPENDER = """
+import fcntl, mmap, os, sys
+source = mmap.mmap(os.open(sys.argv[1], os.O_RDONLY), 0, prot=mmap.PROT_READ)
+source.madvise(mmap.MADV_RANDOM)
+file = os.open(sys.argv[2], os.O_RDWR)
+fcntl.fcntl(file, fcntl.F_SETFL, os.O_APPEND)
+print(source[0], flush=True)
+input()
+os.write(file, memoryview(source)[mmap.PAGESIZE - 100 : mmap.PAGESIZE + 100])
+try:
+    os.fsync(file)
+except OSError as error:
+    print(error.errno)
+"""
+
+
+@check
+def an_append_that_stalls_in_the_middle_is_whole_or_fails(a, b):
+    before = b"." * (mmap.PAGESIZE - 100)
+    for n, (between, rest, said) in enumerate([(b"", b"x" * 100, ""), (b"other", b"", f"{errno.ESTALE}\n")]):
+        write_durably(b / "source", b"x" * 2 * mmap.PAGESIZE)
+        write_durably(b / str(n), before)
+        with Mount(remote(a)) as slow, Mount(remote(a)) as mount:
+            appender = python(STALLED_APPENDER, slow.path / "source", mount.path / str(n))
+            appender.stdout.readline()
+            with frozen(slow):
+                print(file=appender.stdin, flush=True)
+                until("the first part is committed", lambda n=n: (b / str(n)).stat().st_size == mmap.PAGESIZE)
+                with opened(b / str(n), O_WRONLY | O_APPEND) as other:
+                    os.write(other, between)
+            assert ended(appender) == said
+        assert (b / str(n)).read_bytes() == before + b"x" * 100 + between + rest
 
 
 @check

@@ -10,7 +10,7 @@ import time
 from errno import EACCES, EIO, EPERM
 
 from harness import EVENTUALLY, EXCHANGE, FOR_ALL_USERS, Mount, as_user, check, local, main, need_root, opened, refused, remote
-from harness import ACCESS, USER, acl, copy_file_range, rename, repeating, together, until
+from harness import ACCESS, USER, acl, copy_file_range, rename, repeating, together, until, warm, write_durably
 
 ROUNDS = 8
 OTHER = 1002
@@ -169,6 +169,62 @@ def a_former_owner_changes_nothing_without_a_lookup(a, b):
                     with contextlib.suppress(PermissionError):
                         os.chmod(ours, 0o777)
                 assert theirs.stat().st_mode & 0o777 == 0o700
+
+
+@check
+def a_former_owner_keeps_neither_the_special_bits_nor_the_times(a, b):
+    with Mount(*FOR_ALL_USERS, remote(a)) as mount, opened(mount.path / "f", os.O_RDONLY | os.O_CREAT) as file:
+        for ours, theirs in [(mount.path, b), (file, b / "f")]:
+            for number, call in [(EPERM, lambda it: os.chmod(it, 0o755)), (EPERM, lambda it: os.chmod(it, 0o6755)), (EACCES, os.utime)]:
+                os.chown(ours, USER, USER)
+                os.chmod(ours, 0o6755)
+                os.fsync(file)
+                os.chown(theirs, 0, 0)
+                theirs.chmod(0o6755)
+                os.utime(theirs, (5, 5))
+                with as_user(USER):
+                    refused(number, call, ours)
+                assert (theirs.stat().st_mode & 0o7777, theirs.stat().st_mtime) == (0o6755, 5)
+
+
+@check
+def every_writer_may_set_the_times_to_the_present(a, b):
+    (a / "f").touch()
+    for entries in (acl(6, 4, 6), acl(6, 4, 4, user=6, mask=6)):
+        os.setxattr(b / "f", ACCESS, entries)
+        os.utime(b / "f", (5, 5))
+        as_user(USER)(os.utime)(a / "f")
+        assert (b / "f").stat().st_mtime > 5
+
+
+@check
+def only_a_member_of_the_group_keeps_the_setgid_bit(a, b):
+    def write_with(path, flags):
+        with opened(path, flags) as file:
+            os.write(file, b"x")
+
+    changes = [functools.partial(write_with, flags=it) for it in (os.O_WRONLY, os.O_RDWR)]
+    changes += [lambda path: os.truncate(path, 1), lambda path: os.setxattr(path, ACCESS, acl(7, 6, 6))]
+    need_root()
+    (a / "f").touch()
+    for options in ([], ["-o", "idmap"]):
+        with Mount(*FOR_ALL_USERS, *options, remote(a)) as mount:
+            for (n, change), (group, mode) in itertools.product(enumerate(changes), [(USER, 0o2766), (OTHER, 0o766)]):
+                os.chown(b / "f", USER, group)
+                (b / "f").chmod(0o2766)
+                as_user(USER)(change)(mount.path / "f")
+                assert (b / "f").stat().st_mode & 0o7777 == mode, (options, n, group)
+
+
+@check
+def a_write_from_before_a_change_of_attributes_does_not_undo_it(a, b):
+    write_durably(a / "f", b"old")
+    warm((a / "f").stat)
+    with opened(a / "f") as file:
+        as_user(USER)(os.write)(file, b"new")
+        (b / "f").chmod(0o4755)
+        os.utime(b / "f", (5, 5))
+    assert ((b / "f").read_bytes(), (b / "f").stat().st_mode & 0o7777, (b / "f").stat().st_mtime) == (b"new", 0o4755, 5)
 
 
 def may_chmod(path):

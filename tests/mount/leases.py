@@ -227,6 +227,71 @@ print(counted)
 
 
 @check
+def mounts_without_write_leases_queue_for_a_lock(a, b):
+    program = """
+import fcntl, os, select, sys, time
+file, lock = os.open(sys.argv[1], os.O_RDWR), getattr(fcntl, sys.argv[2])
+print(flush=True)
+while not select.select([sys.stdin], [], [], 0)[0]:
+    lock(file, fcntl.LOCK_EX)
+    os.pwrite(file, b"%9d" % (int(os.pread(file, 9, 0) or 0) + 1), 0)
+    time.sleep(0.05)
+    lock(file, fcntl.LOCK_UN)
+"""
+
+    def poll(lock, file):
+        """As SQLite does."""
+        while not outcome_of(lock, file, fcntl.LOCK_EX | fcntl.LOCK_NB):
+            time.sleep(0.1)
+
+    def wait(lock, file):
+        lock(file, fcntl.LOCK_EX)
+
+    write_durably(a / "counter", b"0")
+    personal, waits = ["-o", "personal", remote(a)], []
+    with Mount(*personal) as first, Mount(*personal) as second, Mount(*personal) as third, opened(third.path / "counter") as file:
+        for lock, take in [(fcntl.flock, wait), (fcntl.lockf, poll)]:
+            holders = [python(program, mount.path / "counter", lock.__name__) for mount in (first, second)]
+            for holder in holders:
+                holder.stdout.readline()
+            count = 0
+            for _ in range(8):
+                until("the others have the lock", lambda count=count: int(os.pread(file, 9, 0)) > count)
+                before = int(os.pread(file, 9, 0))
+                take(lock, file)
+                count = int(os.pread(file, 9, 0))
+                waits.append(count - before)
+                lock(file, fcntl.LOCK_UN)
+            for holder in holders:
+                print(file=holder.stdin, flush=True)
+            for holder in holders:
+                ended(holder)
+    assert max(waits) <= 10, waits
+    return f"the others went first {waits} times"
+
+
+@check
+def a_find_or_a_copy_that_skips_its_directory_ends_no_frozen_session(a, b):
+    minfs("mkdir", "-p", remote(a / "source/skipped"))
+    with Mount(remote(a / "source/skipped")) as writer:
+        fill(a / "source/deep")
+        for n in range(12):
+            (writer.path / str(n)).write_text("closed")
+        before = session_of(writer.path)
+        assert before["write_leases"] > 0
+        with frozen(writer):
+            (a / "source/deep/queued").write_text("closed")
+            minfs("cp", "-r", "--exclude", "skipped", f"minfs:{remote(a / 'source')}", f"minfs:{remote(a / 'copy')}")
+            assert "queued" in run("find", b / "source", "-name", "skipped", "-prune", "-o", "-print")
+            run("ls", "-l", b / "source")
+            minfs("stat", remote(a / "source/skipped"))
+            until("it has been silent for longer than a recall allows", lambda: session_of(writer.path)["silent_ms"] > 11_000)
+        sync(writer.path)
+        assert session_of(writer.path)["id"] == before["id"] and (b / "source/skipped/11").read_text() == "closed"
+    assert os.listdir(b / "copy") == ["deep"] and (b / "copy/deep/queued").read_text() == "closed"
+
+
+@check
 def a_mount_that_only_locks_takes_no_write_lease(a, b):
     minfs("put", "-", remote(a / "f"))
     with Mount(remote(a)) as mount, opened(mount.path / "f", os.O_RDONLY) as file:

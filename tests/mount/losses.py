@@ -2,11 +2,12 @@
 
 import contextlib
 import os
+import struct
 from errno import EDQUOT, EIO
 
 from harness import EVENTUALLY, KIB, PROGRAM, WORK, Mount, ask, check, differences, ended, files_of, fill, frozen, local, main
 from harness import minfs, need_root, opened, python, refused, remote, run, session_of, start, sync, until, waits_for_a_mount
-from harness import write_durably
+from harness import libc, write_durably
 
 
 def fails_once(number, *paths):
@@ -71,6 +72,35 @@ def a_loss_to_a_quota_fails_one_fsync_of_the_file_and_of_each_directory_above(a,
                     refused(EDQUOT, os.fsync, early)
                     os.fsync(early)
         sync(b / "quota/x/y/f")
+
+
+def kernel_passes_syncfs():
+    """Reads the version of the protocol from the first request of a mount that nobody serves."""
+    point = local()
+    with opened("/dev/fuse", os.O_RDWR) as device:
+        libc("mount", b"probe", bytes(point), b"fuse", 0, f"fd={device},rootmode=40000,user_id=0,group_id=0".encode())
+        version = struct.unpack_from("<II", os.read(device, 2048 * KIB), 40)
+    libc("umount2", bytes(point), 0)
+    return version >= (7, 47)
+
+
+@check
+def syncfs_stores_all_and_reports_a_loss_where_the_kernel_passes_it_on(a, b):
+    need_root()
+    is_passed = kernel_passes_syncfs()
+    with Mount(remote(a)) as mount, opened(mount.path / "open") as file:
+        (mount.path / "quota").mkdir()
+        fill_quota(a / "quota")
+        os.write(file, b"buffered")
+        libc("syncfs", file)
+        assert not is_passed or (b / "open").read_bytes() == b"buffered"
+        lose_to_the_quota(mount.path / "quota/f")
+        for _ in range(2 if is_passed else 0):
+            refused(EDQUOT, libc, "syncfs", file)
+        # No syncfs takes the error away from the program that has lost the write.
+        fails_once(EDQUOT, mount.path / "quota/f", mount.path)
+        libc("syncfs", file)
+    return f"the kernel passes it on: {is_passed}"
 
 
 @check

@@ -6,10 +6,11 @@ import json
 import os
 import random
 import stat
-from errno import EACCES, EAGAIN, EHOSTDOWN, ESTALE
+from errno import EACCES, EAGAIN, EHOSTDOWN, EPERM, ESTALE
 from pathlib import Path
 
 from harness import KIB, Mount, ask, check, local, main, minfs, opened, refused, remote, session_of, sync, together, until, write_durably
+from harness import ACCESS, USER, acl, as_user, need_root
 
 CERTIFICATES = Path(os.environ["MINFS_SECURITY_DIR"]).parent
 CONTENT = random.Random(1).randbytes(300 * KIB)
@@ -51,6 +52,66 @@ def a_personal_mount_does_not_wait_for_ever_for_the_dataservers(a, b):
         finally:
             ask("start-secured-dataserver")
         until("the write is stored", lambda: (b / "new").read_bytes() == CONTENT)
+
+
+@check
+def a_personal_mount_calls_writable_what_its_user_may_write(a, b):
+    def writable():
+        with as_user(USER):
+            return [name for name in names if os.access(mount.path / name, os.W_OK, effective_ids=True)]
+
+    need_root()
+    names = [".", "theirs", "theirs/f", "homes", "homes/f", "homes/anna", "homes/anna/f"]
+    for name in ("theirs", "homes", "homes/anna"):
+        (a / name).mkdir()
+        (a / name / "f").touch()
+    minfs("user", "grant", "anna", "read", remote(a))
+    minfs("user", "grant", "anna", "write", remote(a / "homes/anna"))
+    with Mount("--security-dir", CERTIFICATES / "anna", "-o", f"personal={USER}", remote(a)) as mount:
+        assert writable() == ["homes", "homes/anna", "homes/anna/f"]
+        minfs("user", "grant", "anna", "write", remote(a))
+        until("she may write everything", lambda: writable() == names)
+        for path in (a, a / "homes/anna"):
+            minfs("user", "revoke", "anna", remote(path))
+        minfs("user", "grant", "anna", "read", remote(a))
+        until("she may write nothing", lambda: writable() == [])
+    minfs("user", "revoke", "anna", remote(a))
+
+
+@check
+def a_personal_mount_changes_the_mode_of_its_root_or_refuses(a, b):
+    def modes():
+        return [stat.S_IMODE(path.stat().st_mode) for path in (mount.path, b)]
+
+    need_root()
+    with Mount("-o", "personal", remote(a)) as mount:
+        assert modes() == [0o700, 0o755]
+        for mode in (0o750, 0o700, 0o755):
+            mount.path.chmod(mode)
+            assert modes() == [mode, mode]
+        refused(EPERM, os.chown, mount.path, USER, -1)
+    # Here the mode is all that keeps other accounts out.
+    with Mount("-o", f"personal={USER}", remote(a)) as mount:
+        refused(EPERM, mount.path.chmod, 0o750)
+        refused(EPERM, os.setxattr, mount.path, ACCESS, acl(7, 5, 0))
+        mount.path.chmod(0o700)
+        assert modes() == [0o700, 0o755]
+
+
+@check
+def a_copy_belongs_to_its_user_and_is_listed_with_her_name(a, b):
+    (a / "source").mkdir()
+    (a / "source/f").write_text("sample")
+    minfs("user", "grant", "anna", "write", remote(a))
+    anna, source = ["--security-dir", CERTIFICATES / "anna"], f"minfs:{remote(a / 'source')}"
+    minfs(*anna, "cp", "-r", source, f"minfs:{remote(a / 'tree')}")
+    minfs(*anna, "cp", f"{source}/f", f"minfs:{remote(a / 'single')}")
+    minfs("cp", "-r", f"minfs:{remote(a / 'tree')}", f"minfs:{remote(a / 'by-admin')}")
+    minfs("chown", "anna", remote(a / "source/f"))
+    for caller in ([], anna):
+        for name in ("tree", "tree/f", "single", "by-admin/f", "source/f"):
+            assert " anna:" in minfs(*caller, "ls", "-ld", remote(a / name)) and " anna:" in minfs(*caller, "stat", remote(a / name))
+    minfs("user", "revoke", "anna", remote(a))
 
 
 @check
