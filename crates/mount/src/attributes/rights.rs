@@ -14,17 +14,20 @@ use tokio::time::timeout;
 use crate::fs::{Fs, locked};
 use crate::inodes::ROOT;
 
-/// For how long the mount relies on the answer that a file may be written, and on the answer that it may not.
-const GRANTED_FOR: Duration = Duration::from_secs(1);
-const REFUSED_FOR: Duration = Duration::from_millis(50);
+/// For how long the mount relies on an answer.
+const VALID_FOR: Duration = Duration::from_secs(1);
+
+/// For a read-only file, the mount asks again after this many times the duration of the last request. So a new right
+/// shows soon, and a reader spends little time on asking.
+const REFUSED_FOR_REQUESTS: u32 = 50;
 
 /// How long a request waits for the answer, before it continues with the previous one.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(crate) struct Rights {
-    /// When the servers were last asked. It is locked while they are being asked.
-    asked: tokio::sync::Mutex<Option<Instant>>,
+    /// When the servers were last asked, and how long they took. It is locked while they are being asked.
+    asked: tokio::sync::Mutex<Option<(Instant, Duration)>>,
     /// The paths at and below which the user may write, relative to the mount's root. `None` stands for the whole mount.
     writable: Mutex<Option<Vec<PathBuf>>>,
 }
@@ -75,17 +78,17 @@ impl Fs {
     pub(crate) async fn refresh_rights(&self, number: u64) {
         let Some(rights) = &self.rights else { return };
         let Some(root) = self.root.get() else { return };
-        let max_age = if self.is_read_only(number) {
-            REFUSED_FOR
-        } else {
-            GRANTED_FOR
+        let is_read_only = self.is_read_only(number);
+        let is_recent = |(at, took): (Instant, Duration)| {
+            at.elapsed() < VALID_FOR && (!is_read_only || at.elapsed() < took * REFUSED_FOR_REQUESTS)
         };
         let refresh = async {
             let mut asked = rights.asked.lock().await;
-            if asked.is_some_and(|at| at.elapsed() < max_age) {
+            if asked.is_some_and(is_recent) {
                 return;
             }
-            *asked = Some(Instant::now());
+            let began = Instant::now();
+            *asked = Some((began, PATIENCE));
             let request = FindUsersRequest {
                 limit: 1,
                 only_names: true,
@@ -94,6 +97,7 @@ impl Fs {
             };
             if let Ok(found) = Box::pin(self.transfers.client().find_users(request)).await {
                 *locked(&rights.writable) = writable_of(&found);
+                *asked = Some((Instant::now(), began.elapsed()));
             }
         };
         let _ = timeout(PATIENCE, refresh).await;
