@@ -216,3 +216,10 @@ pub const WITH_SIGN_OUTS: u32 = 18;
 
 /// The state records each default replication factor under which blocks were erasure-coded.
 pub const WITH_CODED_FACTORS: u32 = 18;
+
+/// Sessions queue for a file lock.
+pub const WITH_LOCK_QUEUES: u32 = 18;
+/// A copy can belong to the user who makes it.
+pub const WITH_OWN_COPIES: u32 = 18;
+/// A read of a directory's attributes recalls its write lease softly.
+pub const WITH_SOFT_STATS: u32 = 18;
