@@ -13,6 +13,7 @@ use crate::commands::access::users::{TokenCommand, UserCommand};
 use crate::commands::access::{public, security, share};
 use crate::commands::files::{attributes, edit, find, list, nodes, rename, stat, transfer, usage, watch};
 use crate::commands::help::{self, EXIT_CODES, TEMPLATE};
+use crate::commands::history::retention::Retention;
 use crate::commands::history::{past, restore};
 use crate::commands::profiles::{connect, profile};
 use crate::commands::services::{console, csi, ready, s3, server};
@@ -83,6 +84,7 @@ pub(crate) enum Command {
     Du(usage::Du),
     Df(usage::Df),
     Quota(usage::QuotaOfDirectory),
+    Retention(Retention),
     Log(past::Log),
     Restore(restore::Restore),
     #[command(subcommand)]
@@ -226,6 +228,7 @@ impl Command {
             | Command::Apply(apply::Apply { root: path, .. })
             | Command::Truncate(edit::Truncate { path, .. })
             | Command::Quota(usage::QuotaOfDirectory { path, .. })
+            | Command::Retention(Retention { path, .. })
             | Command::S3(s3::S3 { root: path, .. })
             | Command::Console(console::Console { s3_root: path, .. })
             | Command::Migrate(copy::Migrate { path, .. })

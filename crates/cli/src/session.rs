@@ -74,6 +74,7 @@ impl Session {
             Command::Du(du) => du.run(client, out).await,
             Command::Df(df) => df.run(client, out).await,
             Command::Quota(quota) => quota.run(client, out).await,
+            Command::Retention(retention) => retention.run(client, out).await,
             Command::Log(log) => log.run(client, out).await,
             Command::Restore(restore) => restore.run(client, out).await,
             Command::Snapshot(snapshot) => snapshot.run(client, out).await,

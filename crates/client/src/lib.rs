@@ -137,6 +137,7 @@ pub use self::error::Error;
 pub use self::meta_servers::endpoints::Source;
 pub use self::moment::Moment;
 pub use self::namespace::changes::MAX_OPERATIONS;
+pub use self::namespace::erasure::Erasure;
 pub use self::namespace::pages::Pages;
 pub use self::namespace::watch::Watch;
 pub use self::session::{ClusterSettings, Session};

@@ -120,8 +120,8 @@ impl Moment {
     /// Checks whether `node`, which was read at this moment, is a *stand-in*, and if so returns the moment of the
     /// version that was actually read.
     ///
-    /// The history discards file versions that existed for less than a minute. A read that would need such a version
-    /// returns a later version, the stand-in. Reads at whole minutes, and at snapshots that were taken of the present,
+    /// The history keeps neither the steps within one save, nor every version of a file that is saved very often. A read
+    /// that would need such a version returns a later version, the stand-in. Reads at whole minutes, and at snapshots that were taken of the present,
     /// never return stand-ins.
     pub fn stand_in(self, node: &Node) -> Option<Moment> {
         (self != Self::PRESENT && node.version > self.0).then_some(Moment(node.version))

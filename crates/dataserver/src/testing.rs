@@ -278,6 +278,8 @@ impl FileSystem for Handler {
 
     type ListStream = BoxStream<v1::ListPage>;
     type HistoryStream = BoxStream<v1::HistoryPage>;
+    type PlanErasureStream = BoxStream<v1::ErasurePage>;
+    type MeasureHistoryStream = BoxStream<v1::HistorySizePage>;
     type WatchStream = BoxStream<v1::WatchPage>;
 
     unsupported! {
@@ -289,6 +291,8 @@ impl FileSystem for Handler {
         locate_page(v1::LocatePageRequest) -> v1::LocatePageResponse;
         renew_ticket(v1::Block) -> v1::Block;
         history(v1::HistoryRequest) -> Self::HistoryStream;
+        plan_erasure(v1::PlanErasureRequest) -> Self::PlanErasureStream;
+        measure_history(v1::MeasureHistoryRequest) -> Self::MeasureHistoryStream;
         list_snapshots(v1::ListSnapshotsRequest) -> v1::ListSnapshotsResponse;
         list_objects(v1::ListObjectsRequest) -> v1::ListObjectsResponse;
         list_versions(v1::ListObjectsRequest) -> v1::ListVersionsResponse;

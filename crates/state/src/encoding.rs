@@ -13,7 +13,8 @@ use minfs_proto::ids::{BlockId, ServerId};
 use minfs_proto::raft as pb;
 use prost::Message;
 
-use crate::domain::command::{Command, Op, UpkeepOp};
+use crate::domain::command::{ClientOp, Command, Op, UpkeepOp};
+use crate::domain::formats;
 use crate::domain::state::{BlockRun, Erasure, ServerMode, ServerStatus};
 
 mod buckets;
@@ -113,8 +114,16 @@ fn decode_all<P, T>(
 pub fn format_of(command: &Command) -> u32 {
     match &command.op {
         Op::Upkeep(UpkeepOp::RaiseFormat { format }) => BASE_FORMAT.max(*format),
+        Op::Upkeep(UpkeepOp::Thin { .. }) => formats::WITH_EVERY_SAVE,
+        Op::Upkeep(UpkeepOp::ShedContent { .. }) => formats::WITH_SHED_CONTENT,
+        op if has_op(op, |op| matches!(op, ClientOp::ErasePast { .. })) => formats::WITH_COMPLETE_ERASURE,
+        op if has_op(op, |op| matches!(op, ClientOp::SetRetention { .. })) => formats::WITH_FOLDER_RETENTION,
         Op::Client(_) | Op::Group(_) | Op::Session(_) | Op::Upkeep(_) | Op::User(_) => BASE_FORMAT,
     }
+}
+
+fn has_op(op: &Op, is_it: fn(&ClientOp) -> bool) -> bool {
+    op.client_ops().iter().any(is_it)
 }
 
 /// Encodes the commands of one log entry.

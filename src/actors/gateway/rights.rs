@@ -60,12 +60,15 @@ pub(super) fn rule_of(rpc: Rpc) -> Rule {
         | Rpc::LocateEach
         | Rpc::LocatePage
         | Rpc::History
+        | Rpc::MeasureHistory
         | Rpc::Watch
         | Rpc::ListObjects
         | Rpc::ListVersions
         | Rpc::StatVersion => Rule::Read,
         // The caller's old ticket determines whether the new one also allows writing.
         Rpc::RenewTicket => Rule::Read,
+        // The search checks the right to administer each path.
+        Rpc::PlanErasure => Rule::Read,
         Rpc::ChangeInSession => Rule::Change,
         // The handler checks that the session belongs to this user.
         Rpc::RenewSession => Rule::User,

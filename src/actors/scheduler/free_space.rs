@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use minfs_proto::ids::ServerId;
 use minfs_state::domain::history::expiry::share_for_space;
+use minfs_state::domain::history::shedding::Space;
 use minfs_state::domain::state::ServerStatus;
 
 use crate::data_servers::messages::{DataServerReport, DataServerReports};
@@ -32,6 +33,8 @@ pub(super) struct FreeSpace {
     refused: u64,
     /// Whether the last check would have expired history if it had ignored the unreachable DataServers.
     is_waiting: bool,
+    /// The space of the DataServers that were present at the last check.
+    pub space: Space,
 }
 
 impl FreeSpace {
@@ -69,6 +72,11 @@ impl FreeSpace {
         } else {
             0.0
         };
+        self.space = Space {
+            free: free(&present),
+            capacity: capacity(&present),
+            missing: (capacity(&present) as f64 * min_free * share).ceil() as u64,
+        };
         let was_waiting = std::mem::replace(&mut self.is_waiting, of_present > 0.0 && share == 0.0);
         if self.is_waiting && !was_waiting {
             let ids: Vec<_> = away.iter().map(|report| report.id.as_str()).collect();
@@ -97,7 +105,11 @@ fn capacity(servers: &[&DataServerReport]) -> u64 {
     each.fold(0, u64::saturating_add)
 }
 
+fn free(servers: &[&DataServerReport]) -> u64 {
+    let each = servers.iter().map(|report| report.free_space);
+    each.fold(0, u64::saturating_add)
+}
+
 fn shortage(servers: &[&DataServerReport], min_free: f64) -> f64 {
-    let free = servers.iter().map(|report| report.free_space);
-    share_for_space(free.fold(0, u64::saturating_add), capacity(servers), min_free)
+    share_for_space(free(servers), capacity(servers), min_free)
 }

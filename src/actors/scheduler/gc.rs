@@ -73,6 +73,11 @@ impl GcState {
         };
     }
 
+    /// Asks for an early pass.
+    pub fn begin_soon(&mut self) {
+        self.begin_early = true;
+    }
+
     /// Returns whether an early pass is wanted and may start. Early passes are spaced so that they run for at most a
     /// twentieth of the time.
     pub fn must_begin_early(&self, pause: Duration) -> bool {

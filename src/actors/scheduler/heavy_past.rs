@@ -2,11 +2,12 @@
 //! directory with a quota is *heavy* if its history is larger than its quota, or larger than all other history
 //! together.
 
-use minfs_state::domain::command::{Outcome, UpkeepOp};
+use minfs_state::domain::command::UpkeepOp;
 use minfs_state::domain::history::past_shares::{Share, Shares, Shortage, Sums};
 use minfs_state::domain::tables::ExpiryKey;
 use minfs_state::storage::{StateReader, StorageError};
 
+use super::proposals::propose_for;
 use crate::proposer::Proposer;
 
 /// How many history entries one read transaction examines.
@@ -19,9 +20,6 @@ const MAX_SLICES: usize = 500;
 /// The maximum number of history entries that expire after one search.
 const MAX_ENTRIES: usize = 100_000;
 
-/// The maximum number of history entries that one command expires.
-const ENTRIES_PER_COMMAND: usize = 512;
-
 /// Expires the oldest `share` (from 0 to 1) of the history of heavy directories. Returns whether there was any such
 /// history.
 pub(super) async fn expire(state: StateReader, proposer: Proposer, shortage: Shortage, share: f64) -> bool {
@@ -33,24 +31,9 @@ pub(super) async fn expire(state: StateReader, proposer: Proposer, shortage: Sho
         }
         Err(_) => return false, // the node stops
     };
-    let mut rest = entries.as_slice();
-    while !rest.is_empty() {
-        let entries = rest[..rest.len().min(ENTRIES_PER_COMMAND)].to_vec();
-        match proposer.propose(UpkeepOp::ExpireEarly { entries }).await {
-            Ok(Ok(Outcome::Reclaimed {
-                records: done @ 1.., ..
-            })) => rest = rest.get(done as usize..).unwrap_or_default(),
-            other => {
-                log::warn!("the past stops expiring for now: {other:?}");
-                break;
-            }
-        }
-    }
+    let done = propose_for(&proposer, &entries, |entries| UpkeepOp::ExpireEarly { entries }).await;
     if !entries.is_empty() {
-        log::info!(
-            "space is short: {} past entries below quotas expire early",
-            entries.len() - rest.len()
-        );
+        log::info!("space is short: {done} past entries below quotas expire early");
     }
     !entries.is_empty()
 }

@@ -8,6 +8,8 @@
 //! | `gc` | deletes blocks that no file uses |
 //! | `abandoned` | deletes the blocks of abandoned writes without waiting for `gc` |
 //! | `reclaim`, `heavy_past`, `free_space` | expire the history, and free its records |
+//! | `thinning` | drops versions of very busy files, and applies the retentions of directories |
+//! | `shedding` | frees the largest history when the DataServers are short of space |
 //! | `quotas` | reviews the open writes in directories with a quota |
 //! | `sessions` | ends the sessions of mounts that have gone silent |
 //! | `leases` | revokes the leases that mounts do not give back |
@@ -36,8 +38,10 @@ mod proposals;
 mod quotas;
 mod reclaim;
 mod sessions;
+mod shedding;
 #[cfg(test)]
 mod tests;
+mod thinning;
 
 use std::time::{Duration, Instant};
 
@@ -101,7 +105,7 @@ pub struct SchedulerSettings {
     pub replication: u32,
     /// `history.keep`: how long deleted and replaced entries stay in the history.
     pub keep_past: Duration,
-    /// `history.min_free`: if less than this share of the DataServers' space is free, the oldest history expires early.
+    /// `history.min_free`: if less than this share of the DataServers' space is free, the history gives way.
     pub min_free: f64,
     /// Replaces `min_free` until the history that a restore has brought has expired.
     pub min_free_after_restore: f64,
@@ -134,6 +138,8 @@ pub struct SchedulerActor {
     neighbours: SchedulerNeighbours,
     leadership: LeadershipChanged,
     reclaiming: ReclaimState,
+    thinning: thinning::ThinningState,
+    shedding: shedding::SheddingState,
     review: ReviewState,
     sessions: SessionsState,
     leases: leases::LeasesState,
@@ -162,6 +168,8 @@ impl SchedulerActor {
             neighbours,
             leadership: LeadershipChanged::UNKNOWN,
             reclaiming: ReclaimState::default(),
+            thinning: Default::default(),
+            shedding: Default::default(),
             review: ReviewState::default(),
             sessions: SessionsState::default(),
             leases: Default::default(),
@@ -197,6 +205,9 @@ impl SchedulerActor {
             match reports {
                 Ok(reports) => {
                     actor.fsck.notice_replicas(&reports);
+                    if actor.shedding.is_filling(&reports, actor.settings.min_free) {
+                        actor.gc.begin_soon();
+                    }
                     let has_epochs = passes::has_epochs(&actor.state);
                     let pause = actor.settings.poll_interval;
                     if (reports.complete || has_epochs) && actor.fsck.is_due_for(&reports, pause) {
@@ -254,6 +265,7 @@ impl Handler<LeadershipChanged> for SchedulerActor {
             self.fsck.reset();
             self.gc.reset();
             self.reclaiming.reset();
+            self.thinning.reset();
             self.sessions.reset();
             self.leases = Default::default();
         }

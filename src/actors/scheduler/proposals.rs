@@ -7,6 +7,7 @@ use futures::StreamExt;
 use minfs_proto::ids::BlockId;
 use minfs_state::domain::command::{Orphan, Outcome, UpkeepOp};
 use minfs_state::domain::state::BlockRun;
+use minfs_state::domain::tables::ExpiryKey;
 use minfs_state::domain::upkeep::fsck::Move;
 
 use super::passes::Cancel;
@@ -103,4 +104,27 @@ async fn propose_all(proposer: &Proposer, cancel: &Cancel, commands: impl Iterat
         }
     }
     sum
+}
+
+/// Proposes `command` for the history entries `entries`, in batches. Returns for how many of them it was carried out.
+pub(super) async fn propose_for(
+    proposer: &Proposer,
+    entries: &[ExpiryKey],
+    command: fn(Vec<ExpiryKey>) -> UpkeepOp,
+) -> usize {
+    const ENTRIES_PER_COMMAND: usize = 512;
+    let mut rest = entries;
+    while !rest.is_empty() {
+        let batch = rest[..rest.len().min(ENTRIES_PER_COMMAND)].to_vec();
+        match proposer.propose(command(batch)).await {
+            Ok(Ok(Outcome::Reclaimed {
+                records: done @ 1.., ..
+            })) => rest = rest.get(done as usize..).unwrap_or_default(),
+            other => {
+                log::warn!("the upkeep of the history stops for now: {other:?}");
+                break;
+            }
+        }
+    }
+    entries.len() - rest.len()
 }

@@ -2,8 +2,9 @@
 //!
 //! A history entry expires once the cluster has been running for `history.keep` since the entry was deleted or
 //! replaced. Each leader measures this *served time* with its monotonic clock, and periodically adds it to the state.
-//! If the DataServers or this node are short of space, the oldest entries expire early, so that the history does not
-//! make writes fail. Directories with an oversized history lose theirs first (`heavy_past`).
+//! The history must not make writes fail. If the DataServers are short of space, `shedding` frees its largest content.
+//! If the history has too many records, `thinning` drops what it can, and then the oldest entries expire early.
+//! Directories with an oversized history lose theirs first (`heavy_past`).
 //!
 //! Invariant: at most one `Reclaim` command is in flight. After each command the scheduler pauses for as long as the
 //! command took, within the bounds of `PAUSE`, to leave the log to clients.
@@ -26,6 +27,7 @@ use minfs_state::storage::tables::StateView;
 
 use super::free_space::FreeSpace;
 use super::messages::ReclaimDue;
+use super::shedding::Shed;
 use super::{SchedulerActor, heavy_past};
 use crate::data_servers::messages::DataServerReports;
 use crate::raft_node::messages::ProposeError;
@@ -104,6 +106,40 @@ impl SchedulerActor {
         }
         self.record_served_time(ctx);
         self.release_old_backup(ctx);
+        let is_too_large = self.state.read(|view| self.past_is_too_large(view));
+        self.begin_thinning(matches!(is_too_large, Ok(true)), ctx);
+        if self.reclaiming.share_for_space > 0.0 && self.can_shed() {
+            return self.begin_shedding(ctx);
+        }
+        self.expire(ctx);
+    }
+
+    /// Frees the largest content of the history, as far as that helps.
+    fn begin_shedding(&mut self, ctx: &mut Context<Self>) {
+        self.reclaiming.freed = Some(0);
+        let shed = self.shed(self.reclaiming.free_space.space);
+        ctx.spawn(shed.into_actor(self).map(|shed, actor, ctx| {
+            actor.reclaiming.freed = None;
+            actor.shedding.note(shed);
+            match shed {
+                Shed::Nothing { .. } => actor.reclaiming.share_for_space = 0.0,
+                Shed::Some => {
+                    actor.reclaiming.share_for_space = 0.0;
+                    actor.reclaiming.space_follows = true;
+                    actor.gc.begin_soon();
+                }
+                Shed::TooMany => {
+                    actor.reclaiming.share_for_space = actor.reclaiming.share_for_space.min(SHARE_FOR_STATE);
+                }
+            }
+            if actor.leadership.is_leader() {
+                actor.expire(ctx);
+            }
+        }));
+    }
+
+    /// Begins to free the records of the history that has expired.
+    fn expire(&mut self, ctx: &mut Context<Self>) {
         match self.state.read(|view| self.expired(view)) {
             Ok(None) => {}
             Ok(Some(Expired {
@@ -179,7 +215,7 @@ impl SchedulerActor {
 
     fn expired(&self, view: &StateView<'_>) -> Result<Option<Expired>, StorageError> {
         let by_age = horizon_for(view, view.counters()?.served_ms, self.keep_ms())?;
-        let share = if self.past_is_too_large(view)? {
+        let share = if self.past_is_too_large(view)? && self.thinning.has_done_all() {
             self.reclaiming.share_for_space.max(SHARE_FOR_STATE)
         } else {
             self.reclaiming.share_for_space
@@ -220,7 +256,8 @@ impl SchedulerActor {
         let is_corrected = self
             .state
             .read(|view| Ok(view.counters()?.needs_correction(self.clock.unix_ms())));
-        let is_due = |served: &Duration| *served >= record_interval(keep) || matches!(is_corrected, Ok(true));
+        let interval = record_interval(keep.min(self.thinning.shortest_retention()));
+        let is_due = |served: &Duration| *served >= interval || matches!(is_corrected, Ok(true));
         let Some(served) = served.filter(|served| !keep.is_zero() && is_due(served)) else {
             return;
         };
@@ -278,6 +315,7 @@ impl SchedulerActor {
 
     /// Compares the DataServers' free space with `history.min_free`, after a pass of garbage collection.
     pub(super) fn check_free_space(&mut self, reports: &DataServerReports) {
+        self.shedding.note_checked(reports);
         if self.reclaiming.space_follows {
             // This pass only orders the deletion of the blocks that expired early. Wait for the next pass to see the
             // freed space, before expiring more.

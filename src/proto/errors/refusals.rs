@@ -77,6 +77,8 @@ wordings! {
             "the file has changed since the version that the write builds on: {path}";
         ConditionFailed: keeps_being_replaced(path) = "other clients keep replacing it: {path}";
         PastExpired: past_expired(horizon, at) = "the past is kept from {horizon} on; {at} is earlier";
+        PastExpired: content_expired(path) = "this version has expired early, because space was short: {path}";
+        ConditionFailed: held_by_snapshot(path) = "a snapshot has this version: {path}";
         PastExpired: before_cluster(at) = "the moment {at} is before the cluster existed, or before its first file";
         ChangesExpired: changes_expired(after) =
             "changes after {after} are not known any more: list the directory again";

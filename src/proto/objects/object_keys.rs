@@ -27,6 +27,9 @@ pub const ITSELF: &str = "%self";
 /// The directory inside a bucket that holds the parts of unfinished multipart uploads.
 pub const UPLOADS: &str = "%uploads";
 
+/// The file whose history records the deleted versions that still need an event. Its history is never thinned out.
+pub const ERASED: &str = ".erased";
+
 /// The extended attribute of a directory that exists only because the key of an object leads through it. Every other
 /// directory is an object itself, with a slash at the end of its key.
 pub const IMPLICIT: &str = "s3.implicit";

@@ -31,6 +31,7 @@ Change
 Go back in time
   log          the history of a path      restore      undo a delete or change
   snapshot     name a point in time       backup       back up, get files back
+  retention    shorten a folder's history
 Serve
   server       everything in one process  s3           the S3 gateway
   mount        mount as a file system     console      the web console

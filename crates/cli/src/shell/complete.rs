@@ -45,7 +45,7 @@ fn argument_kind(command: &str, number: usize) -> ArgumentKind {
         ("put" | "append", 1) | ("get", 0) => ArgumentKind::Remote,
         (
             "stat" | "migrate" | "replicas" | "fsck" | "cd" | "log" | "restore" | "quota" | "find" | "share"
-            | "public" | "truncate" | "watch",
+            | "public" | "retention" | "truncate" | "watch",
             0,
         ) => ArgumentKind::Remote,
         ("mkdir" | "touch" | "rm" | "cat" | "ls" | "mv" | "ln" | "du" | "join", _) => ArgumentKind::Remote,

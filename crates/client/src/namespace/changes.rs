@@ -7,9 +7,9 @@ use futures::future::BoxFuture;
 use minfs_proto::path::CleanPath;
 use minfs_proto::v1::{
     Allocate, Allocated, AttributeChange, ChangeRequest, ChangeResponse, Compose, Copy, Create,
-    CreateSnapshot, Delete, DeleteForever, DeleteSnapshot, FilePart, Finalize, Kind,
-    Operation as OperationMessage, OperationResult, Part, Put, Quota, Rename, Replace, Restore, Restored,
-    SetAttributes, SetReplicas, SetRules, Target, part,
+    CreateSnapshot, Delete, DeleteSnapshot, FilePart, Finalize, Kind, Operation as OperationMessage,
+    OperationResult, Part, Put, Quota, Rename, Replace, Restore, Restored, SetAttributes, SetReplicas,
+    SetRules, Target, part,
 };
 
 use crate::client::{Client, missing_content};
@@ -375,19 +375,6 @@ impl Client {
             ..Compose::default()
         };
         self.compose(target, compose).await.map(drop)
-    }
-
-    /// Permanently deletes the entry at `target`, and erases it from the history and from all snapshots. This also
-    /// works for an entry that is already deleted. Copies of the entry are not affected, nor are its versions in a deleted
-    /// directory that had the same path: [`former_directory`](crate::tree::former_directory) finds those.
-    ///
-    /// # Errors
-    /// Returns [`Error::NotFound`] if there is nothing to delete, [`Error::FailedPrecondition`] for a non-empty
-    /// directory without `recursive`, and [`Error::InvalidArgument`] for the root directory.
-    pub async fn delete_forever(&self, target: impl Into<Target>, recursive: bool) -> Result<()> {
-        let target = Some(checked(target)?);
-        let delete = DeleteForever { target, recursive };
-        self.change(Operation::DeleteForever(delete)).await.map(drop)
     }
 
     /// Restores the entry that was most recently deleted at `from`, with everything that was below it. If a file exists

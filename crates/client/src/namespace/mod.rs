@@ -4,7 +4,9 @@
 //! server are passed to `legacy_server`.
 
 pub(crate) mod changes;
+pub(crate) mod erasure;
 pub(crate) mod pages;
+mod retention;
 pub(crate) mod watch;
 
 use futures::future::{BoxFuture, join_all};

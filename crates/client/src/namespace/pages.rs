@@ -51,6 +51,23 @@ impl Client {
         })
     }
 
+    /// Returns all pages of an answer that cannot resume in the middle.
+    pub(super) async fn all_pages<Q, A>(&self, request: Q, send: Ask<Q, A>) -> Result<Vec<A>>
+    where
+        Q: Clone + Send + Sync + 'static,
+        A: Send + 'static,
+    {
+        let mut answers = Answers::new(self, request, send);
+        let mut pages = Vec::new();
+        loop {
+            match answers.next().await? {
+                PagedResponse::Page(page) => pages.push(page),
+                PagedResponse::End => return Ok(pages),
+                PagedResponse::Broken => pages.clear(),
+            }
+        }
+    }
+
     pub(crate) async fn versions(
         &self,
         target: impl Into<Target>,

@@ -59,6 +59,7 @@ use crate::attributes::{Access, access_of, attr_of, local_time, now};
 use crate::errno::Result;
 use crate::fs::{Fs, locked};
 use crate::inodes::{Address, InodeKind};
+use crate::names::past::check_is_of;
 use crate::requests::processes::process_of;
 use crate::servers::losses::ANY;
 
@@ -455,6 +456,8 @@ impl Fs {
         } else {
             file.locate(self).await?
         }
+        let moment = file.state().address.tree.moment;
+        check_is_of(moment, &file.state().node)?;
         file.show(self, RefreshReason::Other).await;
         Ok(self.open_files.add(OpenFile::new(self, file, flags, false)))
     }

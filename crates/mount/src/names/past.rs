@@ -75,6 +75,21 @@ fn tree_at(place: &ChildName, moment: Moment) -> Tree {
     Tree { moment, id }
 }
 
+/// Fails if `file` has content that was written after `moment`, because the history has no version of that moment. A
+/// program cannot be told that it reads a stand-in.
+pub(crate) fn check_is_of(moment: Moment, file: &Node) -> Result<()> {
+    // If only the attributes are later, `stored` is the stamp of the content.
+    let is_content_older = (1..=moment.number()).contains(&file.stored);
+    if moment.stand_in(file).is_some() && !is_content_older {
+        log::info!(
+            "the history has no version of {} for that moment: try a whole minute",
+            file.name
+        );
+        return Err(Errno::ENODATA);
+    }
+    Ok(())
+}
+
 /// Returns the address of the mount's root, which is the cluster directory with this `path` and `inode`.
 pub(crate) async fn root_address(client: &Client, path: &str, inode: u64) -> Address {
     let moment = client.moment();

@@ -199,3 +199,14 @@ pub const WITH_USER_INDEXES: u32 = 17;
 pub const WITH_SIGN_ON: u32 = 17;
 /// A user can have the right to follow the cluster with a backup, and a backup recalls write leases softly.
 pub const WITH_FOLLOWERS: u32 = 17;
+
+/// No save is dropped when it is replaced or deleted. The leader thins out the history later. In a file that stays open,
+/// a pause of one second keeps the version before it.
+pub const WITH_EVERY_SAVE: u32 = 18;
+/// When space is short, the leader can free the content of single history entries.
+pub const WITH_SHED_CONTENT: u32 = 18;
+/// A single entry can be erased from the history or from a deleted directory. Nothing but an erasure takes content out
+/// of a snapshot.
+pub const WITH_COMPLETE_ERASURE: u32 = 18;
+/// A directory can keep its history for a shorter time than the cluster does.
+pub const WITH_FOLDER_RETENTION: u32 = 18;

@@ -145,6 +145,12 @@ fn upkeep_op_to_proto(op: &UpkeepOp) -> pb::command::Op {
         UpkeepOp::ExpireEarly { entries } => P::ExpireEarly(pb::ExpireEarly {
             entries: entries.iter().map(expiry_key_to_proto).collect(),
         }),
+        UpkeepOp::Thin { entries } => P::Thin(pb::ExpireEarly {
+            entries: entries.iter().map(expiry_key_to_proto).collect(),
+        }),
+        UpkeepOp::ShedContent { entries } => P::ShedContent(pb::ExpireEarly {
+            entries: entries.iter().map(expiry_key_to_proto).collect(),
+        }),
         UpkeepOp::RecordDelivery { delivered, dropped } => P::RecordDelivery(pb::RecordDelivery {
             delivered: first_blocks(delivered),
             dropped: first_blocks(dropped),
@@ -320,6 +326,12 @@ fn op_from_proto(op: pb::command::Op) -> Result<Op, DecodeError> {
             runs: first_blocks(c.blocks),
         },
         P::ExpireEarly(c) => UpkeepOp::ExpireEarly {
+            entries: decode_all(c.entries, expiry_key_from_proto)?,
+        },
+        P::Thin(c) => UpkeepOp::Thin {
+            entries: decode_all(c.entries, expiry_key_from_proto)?,
+        },
+        P::ShedContent(c) => UpkeepOp::ShedContent {
             entries: decode_all(c.entries, expiry_key_from_proto)?,
         },
         P::RecordDelivery(c) => UpkeepOp::RecordDelivery {

@@ -182,6 +182,14 @@ pub fn operation_to_proto(op: &ClientOp) -> v1::Operation {
             target: target_to_proto(target),
             version: version.0,
         }),
+        ClientOp::ErasePast { target, until } => P::ErasePast(v1::ErasePast {
+            target: target_to_proto(target),
+            until: moment_to_proto(*until),
+        }),
+        ClientOp::SetRetention { target, keep_ms } => P::SetRetention(v1::SetRetention {
+            target: target_to_proto(target),
+            keep_ms: *keep_ms,
+        }),
         ClientOp::ForgetChange { target, change } => P::ForgetChange(v1::ForgetChange {
             target: target_to_proto(target),
             change: change.0,
@@ -323,6 +331,14 @@ pub fn operation_from_proto(operation: v1::Operation) -> Result<ClientOp, Decode
         P::Require(require) => ClientOp::Require {
             target: target_from_proto(require.target)?,
             version: Stamp(require.version),
+        },
+        P::ErasePast(erase) => ClientOp::ErasePast {
+            target: target_from_proto(erase.target)?,
+            until: moment_from_proto(erase.until),
+        },
+        P::SetRetention(set) => ClientOp::SetRetention {
+            target: target_from_proto(set.target)?,
+            keep_ms: set.keep_ms,
         },
         P::ForgetChange(forget) => ClientOp::ForgetChange {
             target: target_from_proto(forget.target)?,

@@ -197,6 +197,9 @@ struct CountersRecord {
     /// The stored value of `Counters::last_erased`. Added in format 16.
     #[prost(fixed64, tag = "29")]
     last_erased: u64,
+    /// The stored value of `Counters::last_retention`. Added in format 18.
+    #[prost(fixed64, tag = "40")]
+    last_retention: u64,
     #[prost(message, repeated, tag = "30")]
     corrections: Vec<minfs_proto::v1::ClockCorrection>,
 }
@@ -510,6 +513,7 @@ pub fn encode_counters(counters: Counters) -> Vec<u8> {
         coded_below: counters.coded_below,
         encryption_required: counters.encryption_required,
         last_erased: counters.last_erased.0,
+        last_retention: counters.last_retention.0,
         corrections: counters.corrections.all().to_vec(),
     })
 }
@@ -543,6 +547,7 @@ pub fn decode_counters(bytes: &[u8]) -> Result<Counters, StorageError> {
         coded_below: record.coded_below,
         encryption_required: record.encryption_required,
         last_erased: Stamp(record.last_erased),
+        last_retention: Stamp(record.last_retention),
         corrections: record.corrections.into_iter().collect(),
     })
 }

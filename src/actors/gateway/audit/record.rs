@@ -169,6 +169,8 @@ fn event_of(op: &ClientOp, path: impl Fn(&Target) -> String) -> AuditEvent {
         ClientOp::SetAttributes { target, .. } => ("set_attributes", path(target), None),
         ClientOp::SetRules { target, .. } => ("set_rules", path(target), None),
         ClientOp::SetReplicas { target, .. } => ("set_replicas", path(target), None),
+        ClientOp::ErasePast { target, .. } => ("delete_forever", path(target), None),
+        ClientOp::SetRetention { target, .. } => ("set_rules", path(target), None),
         ClientOp::ForgetChange { target, .. } => ("forget_change", path(target), None),
         ClientOp::Align { target } => ("align", path(target), None),
         ClientOp::Require { target, .. } => ("require", path(target), None),

@@ -75,6 +75,15 @@ fn check_clock(operation: &v1::Operation, clock: &Clock) -> Result<(), Refusal> 
 pub(super) fn check_ops(backend: &Backend, ops: &[ClientOp]) -> Result<(), Failure> {
     for op in ops {
         check_op(op, backend.settings.max_file_size)?;
+        if let ClientOp::SetRetention {
+            target,
+            keep_ms: Some(keep_ms),
+        } = op
+            && u128::from(*keep_ms) > backend.settings.history_keep.as_millis()
+        {
+            let why = format!("a directory cannot keep its history for longer than history.keep: {target}");
+            return Err(Refusal::invalid_argument(why).into());
+        }
     }
     let parts = ops.iter().map(|op| match op {
         ClientOp::Compose { parts, .. } => parts.len(),

@@ -5,6 +5,7 @@
 //! - `changes` carries out operations that change the namespace.
 //! - `reads` stats and lists entries, in the present or at an earlier moment.
 //! - `history` lists versions and snapshots.
+//! - `searches` plans erasures and measures the history.
 //! - `locations` finds the blocks of files, `readable` describes each block for its reader, and `tickets` renews the
 //!   permission to access a block.
 //! - `objects` lists directories the way an object store does.
@@ -34,6 +35,7 @@ mod pages;
 mod readable;
 mod reads;
 mod restores;
+mod searches;
 mod sessions;
 mod tickets;
 mod watch;
@@ -160,6 +162,28 @@ impl FileSystem for FileService {
     ) -> Result<Response<ListSnapshotsResponse>, Status> {
         let (call, _) = self.0.accept(request);
         self.0.respond(&call, history::snapshots(&self.0, &call).await)
+    }
+
+    type PlanErasureStream = BoxStream<ErasurePage>;
+
+    async fn plan_erasure(
+        &self,
+        request: Request<PlanErasureRequest>,
+    ) -> Result<Response<Self::PlanErasureStream>, Status> {
+        let (call, message) = self.0.accept(request);
+        self.0
+            .respond(&call, searches::plan_erasure(&self.0, &call, message).await)
+    }
+
+    type MeasureHistoryStream = BoxStream<HistorySizePage>;
+
+    async fn measure_history(
+        &self,
+        request: Request<MeasureHistoryRequest>,
+    ) -> Result<Response<Self::MeasureHistoryStream>, Status> {
+        let (call, message) = self.0.accept(request);
+        self.0
+            .respond(&call, searches::measure_history(&self.0, &call, message).await)
     }
 
     async fn list_objects(

@@ -353,6 +353,7 @@ pub(super) fn node(
                     files: record.quota.files,
                 });
                 node.keeps_versions = record.keeps_versions;
+                node.keep_ms = record.keep_ms;
                 node.bucket_lock = record.object_lock.map(bucket_lock_to_proto);
             }
         }

@@ -223,6 +223,13 @@ impl Secured {
                 target,
                 ..Default::default()
             })),
+            Rpc::PlanErasure => ask_for_stream!(files.plan_erasure(v1::PlanErasureRequest {
+                targets: Vec::from_iter(target),
+                recursive: false,
+            })),
+            Rpc::MeasureHistory => {
+                ask_for_stream!(files.measure_history(v1::MeasureHistoryRequest { target }))
+            }
             Rpc::ListSnapshots => ask!(files.list_snapshots(v1::ListSnapshotsRequest {})),
             Rpc::Watch => ask_for_stream!(files.watch(v1::WatchRequest {
                 target,

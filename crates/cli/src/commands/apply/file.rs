@@ -15,6 +15,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::commands::files::usage::limit;
+use crate::commands::history::retention::Keep;
 use crate::shared::frontend::{GatewayFiles, named};
 
 #[derive(Default, Deserialize)]
@@ -54,6 +55,7 @@ struct KeyEntry {
 struct BucketEntry {
     quota: Option<String>,
     quota_files: Option<String>,
+    retention: Option<String>,
     versioning: Option<String>,
     object_lock: Option<bool>,
     lifecycle: Option<Untyped>,
@@ -69,6 +71,7 @@ struct BucketEntry {
 struct DirectoryEntry {
     quota: Option<String>,
     quota_files: Option<String>,
+    retention: Option<String>,
 }
 
 /// The users, buckets and directories that a setup file asks for.
@@ -103,6 +106,8 @@ pub(super) struct Directory {
     /// `none`.
     bytes: Option<Option<u64>>,
     files: Option<Option<u64>>,
+    /// The directory's own retention, or `None` if the file does not mention it.
+    pub(super) keep: Option<Keep>,
     pub(super) bucket: Option<Wanted>,
     pub(super) like_minio: Option<BTreeSet<Quirk>>,
     /// The error from reading the bucket's lifecycle rules, if any. A server with `--apply` reports the error and
@@ -114,7 +119,12 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    fn new(bytes: Option<String>, files: Option<String>, bucket: Option<Wanted>) -> Result<Self, String> {
+    fn new(
+        bytes: Option<String>,
+        files: Option<String>,
+        retention: Option<String>,
+        bucket: Option<Wanted>,
+    ) -> Result<Self, String> {
         let read = |name, text: Option<String>| {
             text.map(|it| limit(&it).map(|it| it.0).map_err(|why| format!("{name} {why}")))
                 .transpose()
@@ -123,6 +133,9 @@ impl Directory {
             field: String::new(),
             bytes: read("quota", bytes)?,
             files: read("quota_files", files)?,
+            keep: retention
+                .map(|it| Keep::parse(&it).map_err(|why| format!("retention {why}")))
+                .transpose()?,
             bucket,
             like_minio: None,
             unreadable_rules: None,
@@ -185,8 +198,12 @@ impl Setup {
             added.map_err(|why| in_entry("bucket", "buckets", &name, why))?;
         }
         for (name, entry) in directories {
-            let DirectoryEntry { quota, quota_files } = entry.unwrap_or_default();
-            let added = Directory::new(quota, quota_files, None)
+            let DirectoryEntry {
+                quota,
+                quota_files,
+                retention,
+            } = entry.unwrap_or_default();
+            let added = Directory::new(quota, quota_files, retention, None)
                 .and_then(|it| setup.add(&name, format!("directories.{name}"), it));
             added.map_err(|why| in_entry("directory", "directories", &name, why))?;
         }
@@ -302,6 +319,6 @@ fn bucket(path: &Path, document: &Document, name: &str, entry: BucketEntry) -> R
         like_minio: entry.like_minio.map(value_of).map(quirks).transpose()?,
         unreadable_rules: lifecycle.err(),
         unreadable_policy: policy.err(),
-        ..Directory::new(entry.quota, entry.quota_files, Some(wanted))?
+        ..Directory::new(entry.quota, entry.quota_files, entry.retention, Some(wanted))?
     })
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use minfs_client::proto::admin::user_change::Change;
 use minfs_client::proto::admin::{Right, User};
-use minfs_client::proto::v1::{Create, Require, SetRules};
+use minfs_client::proto::v1::{Create, Require, SetRetention, SetRules};
 use minfs_client::{Client, Error, Kind, Node, Operation, Quota, Reason};
 use minfs_s3::Webhooks;
 use minfs_s3::setup::Present;
@@ -230,6 +230,7 @@ fn of_directory(
             );
         }
     }
+    steps.extend(retention_step(wanted, present).map(|(what, prunes, set)| step(what, prunes, vec![set])));
     // These settings and the policy are stored together, so the step for the policy builds on this one.
     let quirks = wanted.like_minio.as_ref().map(|it| present.like_minio(it));
     let (access, changed) = match quirks.transpose() {
@@ -263,6 +264,19 @@ fn of_directory(
     let refused = policy.map_err(|why| (format!("policy: {why}"), leaves_open));
     let settings = wanted.unreadable_rules.clone().map_or(settings, Err);
     (steps, refused.and(settings.map_err(|why| (why, false))))
+}
+
+/// Returns the change of a directory's retention, with its description, and whether it is only made with `--prune`.
+fn retention_step(wanted: &Directory, present: Present<'_>) -> Option<(String, bool, Operation)> {
+    let keep = wanted.keep.unwrap_or_default();
+    if keep.ms == present.node.keep_ms {
+        return None;
+    }
+    let set = Operation::SetRetention(SetRetention {
+        target: Some(present.path.into()),
+        keep_ms: keep.ms,
+    });
+    Some((format!("set the retention to {keep}"), wanted.keep.is_none(), set))
 }
 
 /// Checks that the servers would accept the steps of a directory, without changing anything. The steps are sent as one

@@ -10,7 +10,6 @@ use crate::shared::arguments::glob;
 use crate::shared::arguments::paths::{clean, target};
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::remote::batch::{Batch, replace_by_link};
-use crate::shared::remote::remains::Remains;
 use crate::shared::terminal::output::{Output, join, name_of};
 
 /// Create directories
@@ -91,14 +90,14 @@ pub(crate) struct Rm {
     /// Only show what would be deleted
     #[arg(short = 'n', long)]
     dry_run: bool,
-    /// Delete permanently, including all earlier versions of this path in the history and in snapshots. This cannot be
-    /// undone. What a file or directory has under an earlier or later name stays until you erase that path, too. It also
-    /// works for deleted paths, if their directory exists, but wildcards match only existing paths. Write `\[`, `\*` or
-    /// `\?` if that character is part of the name. If the path's parent was once another directory that still has versions
-    /// of it, the command erases only those in the present parent, and fails. If the other directory still exists, erase
-    /// the file there. If it was deleted, delete the snapshots that have it, and let its history expire
+    /// Delete permanently, with all earlier versions and former names, also from snapshots. This cannot be undone. It works
+    /// for deleted paths, too. Paths are taken literally. If a copy or another name still holds the content, the command
+    /// erases the path, names what holds the content, and fails
     #[arg(long)]
     forever: bool,
+    /// With --forever, expand the wildcards in PATH. They match only paths that exist
+    #[arg(long, requires = "forever")]
+    glob: bool,
     /// Absolute paths
     #[arg(required_unless_present = "force", value_name = "PATH")]
     pub(crate) paths: Vec<String>,
@@ -106,66 +105,43 @@ pub(crate) struct Rm {
 
 impl Rm {
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
-        let recursive = self.recursive;
-        let delete = |path: String| {
-            let target = Some(target(&path)?);
-            let operation = if self.forever {
-                Operation::DeleteForever(v1::DeleteForever { target, recursive })
-            } else {
-                Operation::Delete(v1::Delete { target, recursive })
-            };
-            Ok((path, operation))
+        let paths = if self.forever && !self.glob {
+            self.paths.clone()
+        } else {
+            glob::expand(client, &self.paths).await?
         };
-        let mut remains = Remains::default();
-        let mut paths = Vec::new();
-        for typed in &self.paths {
-            if self.forever
-                && let Some(path) = remains.named_by(client, typed).await?
-            {
-                paths.push(path);
-            } else {
-                paths.extend(glob::expand(client, std::slice::from_ref(typed)).await?);
-            }
-        }
-        let changes: Vec<_> = paths.into_iter().map(delete).collect::<Result<_, Error>>()?;
+        let targets: Vec<_> = paths
+            .iter()
+            .map(|path| target(path))
+            .collect::<Result<_, Error>>()?;
         let what = if self.dry_run { "delete" } else { "removed" };
         let mut batch = Batch::new(client, out, what).ignoring_missing(self.force);
-        for (path, operation) in changes {
-            if self.forever
-                && let Some(keeper) = remains.keeper_of(client, &clean(&path)?).await?
-            {
-                let result = self.erase_in_part(client, &path, &keeper, operation).await;
-                batch.pretend(out, path, result)?;
-            } else if self.dry_run {
+        if self.forever {
+            let erasure = client.plan_erasure(targets, self.recursive).await?;
+            if self.dry_run {
+                for (path, result) in paths.into_iter().zip(erasure.preview()) {
+                    batch.pretend(out, path, result)?;
+                }
+            } else {
+                for (path, result) in paths.into_iter().zip(erasure.carry_out(client).await?) {
+                    batch.count(path, result);
+                }
+            }
+            return batch.finish(out).await;
+        }
+        for (path, target) in paths.into_iter().zip(targets) {
+            if self.dry_run {
                 let checked = self.check(client, &path).await;
                 batch.pretend(out, path, checked)?;
             } else {
-                batch.add(path, operation).await?;
+                let delete = v1::Delete {
+                    target: Some(target),
+                    recursive: self.recursive,
+                };
+                batch.add(path, Operation::Delete(delete)).await?;
             }
         }
         batch.finish(out).await
-    }
-
-    /// Erases what the present directory has of `path`, and fails because `keeper` has more.
-    async fn erase_in_part(
-        &self,
-        client: &Client,
-        path: &str,
-        keeper: &str,
-        erase: Operation,
-    ) -> Result<(), Error> {
-        let why = format!("{path} is not erased from {keeper}: see --forever in `minfs rm --help`");
-        let erased = if self.dry_run {
-            Ok(())
-        } else {
-            client.change(erase).await.map(drop)
-        };
-        match erased {
-            // `--force` would hide `NotFound`.
-            Err(Error::NotFound(_)) if !self.force => Err(Error::NotFound(why)),
-            Ok(()) | Err(Error::NotFound(_)) => Err(Error::FailedPrecondition(why)),
-            Err(error) => Err(error),
-        }
     }
 
     /// Checks for `--dry-run` that `path` could be deleted. It does not check the user's rights, which only a real
@@ -177,13 +153,6 @@ impl Rm {
         match client.stat_link(path).await {
             Ok(node) if node.kind() == Kind::Directory && node.files > 0 && !self.recursive => {
                 Err(refusals::not_empty(path).into())
-            }
-            Err(missing @ Error::NotFound(_)) if self.forever => {
-                if client.newest_versions(path, 1).await?.is_empty() {
-                    Err(missing)
-                } else {
-                    Ok(())
-                }
             }
             found => found.map(drop),
         }

@@ -3,7 +3,7 @@
 use clap::Args;
 use futures::TryStreamExt;
 use minfs_client::proto::errors::refusals;
-use minfs_client::{Client, Error, Kind, Moment, Quota};
+use minfs_client::{Client, Error, Kind, Moment, Node, Quota};
 use minfs_daemon::settings::values::parse_bytes;
 use serde_json::json;
 
@@ -24,6 +24,10 @@ pub(crate) struct Du {
     /// Print only the total of each path, not of the directories below it
     #[arg(short, long)]
     summarize: bool,
+    /// Also show what only the history and the snapshots hold, and the noncurrent S3 versions. The columns are live, past
+    /// and versioned bytes. The servers read the whole history for this
+    #[arg(long, conflicts_with = "at")]
+    history: bool,
     #[command(flatten)]
     units: Units,
     #[command(flatten)]
@@ -39,6 +43,20 @@ struct Total {
     bytes: u64,
     /// The number of files, directories and links below the path.
     files: u64,
+    inode: u64,
+    version_bytes: u64,
+}
+
+impl Total {
+    fn of(path: String, node: &Node) -> Self {
+        Total {
+            path,
+            bytes: node.size,
+            files: node.files,
+            inode: node.inode,
+            version_bytes: node.version_bytes,
+        }
+    }
 }
 
 impl Du {
@@ -53,17 +71,31 @@ impl Du {
                 totals = self.walk(&client, &path).await?;
             }
             if node.kind() != Kind::Directory || !self.at.is_given() {
-                totals.push(Total {
-                    path,
-                    bytes: node.size,
-                    files: node.files,
-                });
+                totals.push(Total::of(path.clone(), &node));
             }
-            for Total { path, bytes, files } in totals {
+            let past = if self.history {
+                Some(client.history_bytes(&path).await?)
+            } else {
+                None
+            };
+            for total in totals {
+                let Total {
+                    path, bytes, files, ..
+                } = &total;
+                let mut document = json!({"path": path, "bytes": bytes, "files": files});
+                let mut columns = vec![*bytes];
+                if let Some(past) = &past {
+                    let past_bytes = past.get(&total.inode).copied().unwrap_or(0);
+                    document["past_bytes"] = json!(past_bytes);
+                    document["version_bytes"] = json!(total.version_bytes);
+                    columns.extend([past_bytes, total.version_bytes]);
+                }
                 if out.json() {
-                    documents.push(json!({"path": path, "bytes": bytes, "files": files}));
+                    documents.push(document);
                 } else {
-                    out.line(printable(&format!("{:<7} {path}", self.units.show(bytes))));
+                    let sizes =
+                        Vec::from_iter(columns.iter().map(|it| format!("{:<7}", self.units.show(*it))));
+                    out.line(printable(&format!("{} {path}", sizes.join(" "))));
                 }
             }
         }
@@ -76,22 +108,14 @@ impl Du {
     async fn walk(&self, client: &Client, path: &str) -> Result<Vec<Total>, Failure> {
         let mut tree = pages_below(client, path);
         let mut totals = Vec::new();
-        let mut whole = Total {
-            path: path.to_owned(),
-            bytes: 0,
-            files: 0,
-        };
+        let mut whole = Total::of(path.to_owned(), &Node::default());
         while let Some((directory, nodes)) = tree.try_next().await? {
             for node in nodes {
                 whole.files += 1;
                 if node.kind() != Kind::Directory {
                     whole.bytes += node.size;
                 } else if !self.at.is_given() {
-                    totals.push(Total {
-                        path: join(&directory, &node.name),
-                        bytes: node.size,
-                        files: node.files,
-                    });
+                    totals.push(Total::of(join(&directory, &node.name), &node));
                 }
             }
         }
@@ -119,10 +143,9 @@ impl Df {
         let used: u64 = servers.iter().map(|server| bytes(server.use_capacity)).sum();
         let free = capacity.saturating_sub(used);
         let horizon = Moment::of_change(past.horizon).unix_ms();
-        // The size of the history is not tracked directly. Derive it from the total that the leader counted in its last
-        // check of all blocks.
-        let stored = client.upkeep().await.ok().and_then(|upkeep| upkeep.stored_bytes);
-        let only_past = stored.map(|stored| stored.saturating_sub(root.size));
+        // A user who may not read everything gets no size of the history.
+        let history = client.history_bytes("/").await.ok();
+        let only_past = history.map(|bytes| bytes.get(&root.inode).unwrap_or(&0) + root.version_bytes);
         let coded = erasure::coded(client).await;
         // The servers report totals of 0 to a user who may read only some subdirectories. Do not present that as an
         // empty cluster.
@@ -174,7 +197,7 @@ impl Df {
             [
                 "past",
                 &only_past.map_or("-".to_owned(), |bytes| self.units.show(bytes)),
-                "in deleted and older versions, at the last check of all blocks",
+                "in deleted and older versions: see `minfs du --history`",
             ],
         ];
         let mut rows: Vec<[String; 3]> = rows.iter().map(|row| row.map(str::to_owned)).collect();

@@ -2,3 +2,4 @@
 
 pub(crate) mod past;
 pub(crate) mod restore;
+pub(crate) mod retention;

@@ -31,12 +31,6 @@ pub(crate) async fn expand_or_root(client: &Client, paths: &[String]) -> Result<
     expand(client, if paths.is_empty() { &root } else { paths }).await
 }
 
-/// Returns the path that `pattern` spells if all its wildcards are escaped.
-pub(crate) fn unescaped(pattern: &str) -> Option<String> {
-    let names = pattern.split('/').map(|part| Pattern::parse(part).literal());
-    Some(names.collect::<Option<Vec<_>>>()?.join("/"))
-}
-
 async fn matches(client: &Client, path: &str) -> Result<Vec<String>, Error> {
     if !path.contains(WILDCARDS) || exists(client, path).await? {
         return Ok(Vec::new());

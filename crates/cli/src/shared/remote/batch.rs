@@ -121,7 +121,8 @@ impl<'a> Batch<'a> {
         Ok(())
     }
 
-    fn count(&mut self, path: String, result: Result<(), Error>) {
+    /// Records the `result` of a change that was sent outside the batch.
+    pub(crate) fn count(&mut self, path: String, result: Result<(), Error>) {
         match result {
             Err(error) if self.ignores_missing && leads_nowhere(&error) => (),
             Err(error) => self.fail(path, error.into()),

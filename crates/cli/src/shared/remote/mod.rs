@@ -3,5 +3,4 @@
 pub(crate) mod batch;
 pub(crate) mod held_moment;
 pub(crate) mod real_path;
-pub(crate) mod remains;
 pub(crate) mod tree;

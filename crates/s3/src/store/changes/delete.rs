@@ -268,7 +268,7 @@ pub const EVENTS: &str = ".minfs-events";
 
 /// The name of a file in `EVENTS` whose history records permanently deleted versions. Each past version of the file
 /// contains `BUCKET/KEY` in an extended attribute that also has this name.
-pub(crate) const ERASED: &str = ".erased";
+pub(crate) const ERASED: &str = minfs_client::proto::objects::object_keys::ERASED;
 
 /// The extended attribute of the `ERASED` file that contains the id of the deleted version. Release 0.5.0 does not
 /// write it.

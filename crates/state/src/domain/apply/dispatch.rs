@@ -10,7 +10,7 @@ use crate::domain::blocks::{checksums, coding, data_servers, epoch, replicas, re
 use crate::domain::command::{Applied, ClientOp, Command, MountOp, Outcome, UpkeepOp};
 use crate::domain::content::{align, allocations, compose, finalize, inline, write_at};
 use crate::domain::history::past::ChangeContext;
-use crate::domain::history::{expiry, forget};
+use crate::domain::history::{erasure, expiry, forget, retention, shedding, thinning};
 use crate::domain::mounts::{leases, locks, sessions};
 use crate::domain::names::{links, namespace, rename, restore};
 use crate::domain::objects::{bucket_commands, keys};
@@ -133,6 +133,8 @@ pub(super) fn perform_client_op<T: Tables>(
         ClientOp::DeleteForever { target, recursive } => {
             namespace::delete_forever(tables, context, target, *recursive)
         }
+        ClientOp::ErasePast { target, until } => erasure::erase_past(tables, context, target, *until),
+        ClientOp::SetRetention { target, keep_ms } => retention::set(tables, context, target, *keep_ms),
         ClientOp::Align { target } => align::align(tables, context, target),
         ClientOp::Require { target, version } => namespace::require(tables, context, target, *version),
         ClientOp::ForgetChange { target, change } => forget::forget_change(tables, context, target, *change),
@@ -226,6 +228,8 @@ pub(super) fn perform_upkeep_op<T: Tables>(
         UpkeepOp::AbandonWrites { runs } => allocations::abandon(tables, now, runs),
         UpkeepOp::ReviewWrites { runs } => allocations::review(tables, now, runs),
         UpkeepOp::ExpireEarly { entries } => expiry::expire_early(tables, now, entries),
+        UpkeepOp::Thin { entries } => thinning::thin(tables, now, entries),
+        UpkeepOp::ShedContent { entries } => shedding::shed(tables, now, entries),
         UpkeepOp::RecordDelivery { delivered, dropped } => {
             inline::record_delivery(tables, now, delivered, dropped)
         }

@@ -182,6 +182,20 @@ pub enum ClientOp {
         /// Whether a directory that is not empty is deleted with its contents. If `false`, such a directory is refused.
         recursive: bool,
     },
+    /// Erases one entry that is not in the current tree. It disappears from snapshots, too.
+    ErasePast {
+        /// A directory, which may be deleted, and one name in it.
+        target: Target,
+        /// When the entry ended, or [`Stamp::PRESENT`] if it was deleted together with a directory above it.
+        until: Stamp,
+    },
+    /// Sets [`Directory::keep_ms`](crate::domain::state::Directory::keep_ms).
+    SetRetention {
+        /// The directory.
+        target: Target,
+        /// The new value.
+        keep_ms: Option<u64>,
+    },
     /// Erases one change of a file from the history, as if it had never happened. The state before that change then
     /// lasts until the next change.
     ForgetChange {
@@ -415,6 +429,8 @@ impl ClientOp {
             ClientOp::ChangeVersion(change) => change.field.is_some(),
             ClientOp::Delete { .. }
             | ClientOp::DeleteForever { .. }
+            | ClientOp::ErasePast { .. }
+            | ClientOp::SetRetention { .. }
             | ClientOp::ForgetChange { .. }
             | ClientOp::DeleteObject { .. }
             | ClientOp::DeleteVersion { .. }
@@ -456,6 +472,8 @@ impl ClientOp {
             ClientOp::Delete { target, .. }
             | ClientOp::DeleteForever { target, .. }
             | ClientOp::SetReplicas { target, .. }
+            | ClientOp::ErasePast { target, .. }
+            | ClientOp::SetRetention { target, .. }
             | ClientOp::ForgetChange { target, .. }
             | ClientOp::Require { target, .. }
             | ClientOp::Align { target }

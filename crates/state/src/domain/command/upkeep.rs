@@ -31,6 +31,16 @@ pub enum UpkeepOp {
         /// The entries to expire, oldest first.
         entries: Vec<ExpiryKey>,
     },
+    /// Drops versions of files that were saved very often. The next version stands in for each of them.
+    Thin {
+        /// The entries to drop, oldest first.
+        entries: Vec<ExpiryKey>,
+    },
+    /// Frees the content of history entries, because space is short. Reads of these entries fail from then on.
+    ShedContent {
+        /// The entries that lose their content.
+        entries: Vec<ExpiryKey>,
+    },
     /// Stores the secret of an access key again, encrypted with the cluster's current secret.
     ResealKey {
         /// The name of the user who owns the key.
@@ -241,7 +251,9 @@ impl UpkeepOp {
             UpkeepOp::ReleaseGarbage { runs }
             | UpkeepOp::AbandonWrites { runs }
             | UpkeepOp::ReviewWrites { runs } => 10 * runs.len(),
-            UpkeepOp::ExpireEarly { entries } => entries.iter().map(|key| 24 + key.name.len()).sum(),
+            UpkeepOp::ExpireEarly { entries }
+            | UpkeepOp::Thin { entries }
+            | UpkeepOp::ShedContent { entries } => entries.iter().map(|key| 24 + key.name.len()).sum(),
             UpkeepOp::PlaceBlocks { runs } | UpkeepOp::SetStorage { runs } => {
                 runs.iter().map(|run| 32 + 5 * run.servers.len()).sum()
             }

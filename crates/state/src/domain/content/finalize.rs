@@ -19,7 +19,7 @@ use crate::domain::blocks::placement::blocks_in;
 use crate::domain::blocks::replicas::{discard_open_writes, discard_run};
 use crate::domain::blocks::replication;
 use crate::domain::command::{Applied, AttributeChange, Condition, Outcome, Refusal, Target};
-use crate::domain::formats::{WITH_ALIGNMENT, WITH_RIGHTS_ON_THE_WAY, WITH_STABLE_INODES};
+use crate::domain::formats::{WITH_ALIGNMENT, WITH_EVERY_SAVE, WITH_RIGHTS_ON_THE_WAY, WITH_STABLE_INODES};
 use crate::domain::history::change_versions::{store, what_stays};
 use crate::domain::history::inode_names::unlinked;
 use crate::domain::history::past::{ChangeContext, has_versions, keep_as_it_was, replace, retire_as};
@@ -423,6 +423,7 @@ pub(crate) fn put_version<T: Tables>(
     let growth = growth(old.as_ref(), entry.size);
     let mut still_open = Vec::new();
     if let Some(mut old) = old {
+        let is_awaited = matches!(&old.kind, EntryKind::File { open, .. } if ended.is_some_and(|ended| open.contains(&ended)));
         let keeps_inode = tables.counters()?.format >= WITH_STABLE_INODES;
         let revision = match successor {
             Successor::New(..) => Revision::NEW,
@@ -454,7 +455,7 @@ pub(crate) fn put_version<T: Tables>(
             still_open = std::mem::take(open);
             still_open.retain(|open| Some(*open) != ended);
         }
-        entry.origin = give_way(tables, context, (directory, &name), old, successor)?;
+        entry.origin = give_way(tables, context, (directory, &name), old, successor, is_awaited)?;
         entry.origin.ctime = ctime;
     }
     if let EntryKind::File { open, .. } = &mut entry.kind {
@@ -468,13 +469,15 @@ pub(crate) fn put_version<T: Tables>(
     add_totals(tables, directory, growth, (!is_unnoticed).then_some(context.time))
 }
 
-/// Moves the old version of a file to the history, and returns the `Origin` for the new version.
+/// Moves the old version of a file to the history, and returns the `Origin` for the new version. `is_awaited` means that
+/// the new version comes from an open write of the old one.
 fn give_way<T: Tables>(
     tables: &mut T,
     context: ChangeContext<'_>,
     place: (InodeId, &str),
     old: Entry,
     successor: Successor<'_>,
+    is_awaited: bool,
 ) -> Result<Origin, T::Error> {
     let (directory, name) = place;
     let same = continued(tables, &old)?;
@@ -495,7 +498,7 @@ fn give_way<T: Tables>(
             )?;
             return Ok(same);
         }
-        Successor::New(..) if is_placeholder(tables, context, place, &old)? => {
+        Successor::New(..) if is_placeholder(tables, context, place, &old, is_awaited)? => {
             discard_open_writes(tables, context.now_ms, &old)?;
             return Ok(Origin {
                 stands_in_from: Some(old.first()),
@@ -518,7 +521,12 @@ fn is_placeholder<T: ReadTables>(
     context: ChangeContext<'_>,
     place: (InodeId, &str),
     old: &Entry,
+    is_awaited: bool,
 ) -> Result<bool, T::Error> {
+    let is_own_save = !is_awaited && old.since <= context.began;
+    if is_own_save && context.format >= WITH_EVERY_SAVE {
+        return Ok(false);
+    }
     let was_only_created = old.kind == EntryKind::empty_file()
         && old.attributes.extended.is_empty()
         && old.stored() == context.stamp.before();

@@ -18,7 +18,7 @@ use super::past::{ChangeContext, file_past, keep_as_it_was, release, remove_past
 use super::read_versions::{RecordKind, Records, Version, VersionRecord, Versions, View};
 use crate::domain::blocks::replicas::discard_open_writes;
 use crate::domain::command::AttributeChange;
-use crate::domain::formats::{WITH_CLOCK_GUARDS, WITH_VERSIONS};
+use crate::domain::formats::{WITH_CLOCK_GUARDS, WITH_COMPLETE_ERASURE, WITH_VERSIONS};
 use crate::domain::state::{Change, Directory, Entry, EntryKind, ObjectLock, Origin, PastEntry, Role, Stamp};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::buckets::{
@@ -183,7 +183,7 @@ pub(crate) fn unlist<T: Tables>(
     }
 }
 
-/// Removes the content of a deleted version from the history, including from snapshots. One version has several history
+/// Removes the content of a deleted version from the history, unless a snapshot has it. One version has several history
 /// entries if its attributes were changed.
 pub(crate) fn erase<T: Tables>(
     tables: &mut T,
@@ -203,6 +203,11 @@ pub(crate) fn erase<T: Tables>(
         match kind {
             RecordKind::Past(past) if past.until < stored => break,
             RecordKind::Past(past) if past.entry.stored() == stored && !past.is_version() => {
+                if context.format >= WITH_COMPLETE_ERASURE
+                    && tables.snapshot_in(past.entry.first(), past.until)?
+                {
+                    continue;
+                }
                 if past.is_marker() {
                     strip(tables, context.now_ms, directory, &name, &past)?
                 } else {
@@ -327,7 +332,7 @@ pub(crate) fn make_implicit<T: Tables>(
 
 /// Lets `directory` and its ancestors expire, as far as they are deleted and contain no more object versions. `deleted`
 /// is the stamp of the nearest deletion at or above `directory`.
-fn release_empty<T: Tables>(
+pub(super) fn release_empty<T: Tables>(
     tables: &mut T,
     context: ChangeContext<'_>,
     mut directory: InodeId,
@@ -375,7 +380,10 @@ fn is_object<T: ReadTables>(tables: &T, directory: InodeId) -> Result<bool, T::E
 }
 
 /// Returns when `directory`, or its nearest deleted ancestor, was deleted. Returns `None` if neither is deleted.
-fn deletion_above<T: ReadTables>(tables: &T, mut directory: InodeId) -> Result<Option<Stamp>, T::Error> {
+pub(super) fn deletion_above<T: ReadTables>(
+    tables: &T,
+    mut directory: InodeId,
+) -> Result<Option<Stamp>, T::Error> {
     while let Some(record) = tables.directory(directory)? {
         if record.deleted.is_some() {
             return Ok(record.deleted);

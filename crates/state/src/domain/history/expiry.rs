@@ -167,12 +167,7 @@ pub(crate) fn expire_early<T: Tables>(
     now: i64,
     entries: &[ExpiryKey],
 ) -> Result<Applied, T::Error> {
-    let mut records = 0;
-    for key in entries {
-        if tables.has_done_enough() {
-            break;
-        }
-        records += 1;
+    each_entry(tables, entries, |tables, key| {
         let mut counters = tables.counters()?;
         if !counters.adoption.is_pending()
             && let Some(past) = can_expire_early(tables, key)?
@@ -184,6 +179,23 @@ pub(crate) fn expire_early<T: Tables>(
             tables.put_counters(counters)?;
             expire(tables, now, key, &past, false)?;
         }
+        Ok(())
+    })
+}
+
+/// Applies `rule` to the history entries that the leader has chosen, until the work budget is used up.
+pub(super) fn each_entry<T: Tables>(
+    tables: &mut T,
+    entries: &[ExpiryKey],
+    rule: impl Fn(&mut T, &ExpiryKey) -> Result<(), T::Error>,
+) -> Result<Applied, T::Error> {
+    let mut records = 0;
+    for key in entries {
+        if tables.has_done_enough() {
+            break;
+        }
+        records += 1;
+        rule(tables, key)?;
     }
     let more = (records as usize) < entries.len();
     Ok(Ok(Outcome::Reclaimed { records, more }))
@@ -191,7 +203,7 @@ pub(crate) fn expire_early<T: Tables>(
 
 /// A special deletion stamp for a directory that was deleted forever. The whole history of its contents is removed,
 /// too.
-const FOREVER: Stamp = Stamp(0);
+pub(super) const FOREVER: Stamp = Stamp(0);
 
 /// How much of a name's history `forget_name` has removed.
 pub(crate) enum Forgotten {
@@ -224,7 +236,7 @@ pub(crate) fn forget_name<T: Tables>(
 
 /// Removes a history entry. If the entry records the deletion of a directory, the directory's contents and their
 /// history are scheduled for removal, too.
-fn forget<T: Tables>(
+pub(super) fn forget<T: Tables>(
     tables: &mut T,
     now: i64,
     directory: InodeId,
@@ -381,7 +393,11 @@ pub(crate) fn strip<T: Tables>(
 }
 
 /// Removes the record of a directory, and marks it so that its children are removed, too.
-fn expire_directory<T: Tables>(tables: &mut T, directory: InodeId, deleted: Stamp) -> Result<(), T::Error> {
+pub(super) fn expire_directory<T: Tables>(
+    tables: &mut T,
+    directory: InodeId,
+    deleted: Stamp,
+) -> Result<(), T::Error> {
     release(tables, directory)?;
     tables.remove_directory(directory)?;
     tables.put_expired_directory(directory, deleted)

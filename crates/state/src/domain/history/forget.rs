@@ -2,7 +2,7 @@
 //! lasts until the next change.
 //!
 //! This permanently removes one version while the others stay, or undoes a deletion without leaving a gap in the
-//! history. An erased version disappears from snapshots, too.
+//! history. A version that a snapshot has cannot be erased this way.
 
 use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
@@ -12,6 +12,7 @@ use super::past::{ChangeContext, file_past, remove_past};
 use crate::domain::blocks::pieces::{add_references, remove_references};
 use crate::domain::blocks::replicas::discard_open_writes;
 use crate::domain::command::{Applied, Outcome, Refusal, Target};
+use crate::domain::formats::WITH_COMPLETE_ERASURE;
 use crate::domain::state::{Change, Entry, EntryKind, PastEntry, Right, Stamp};
 use crate::domain::tables::Tables;
 use crate::domain::tree::object_lock::is_locked;
@@ -65,6 +66,13 @@ pub(crate) fn forget_change<T: Tables>(
         if is_locked(tables, context.now_ms, entry)? {
             return Ok(Err(refusals::locked(target).into()));
         }
+    }
+    if older.as_ref().is_some_and(|older| older.entry.is_shed()) {
+        return Ok(Err(refusals::content_expired(target).into()));
+    }
+    let end = newer.as_ref().map_or(Stamp::PRESENT, |newer| newer.until);
+    if context.format >= WITH_COMPLETE_ERASURE && begun.is_some() && tables.snapshot_in(change, end)? {
+        return Ok(Err(refusals::held_by_snapshot(target).into()));
     }
     let place = (directory, name.as_str());
     match (newer, present) {

@@ -7,6 +7,7 @@
 //!
 //! Invariant: every version that is found lies at the path of its key, so the rights at that path apply.
 
+use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
 use minfs_proto::objects::imported::{IMPORTED, IMPORTED_MARKER, Imported};
 use minfs_proto::objects::object_keys::{
@@ -563,6 +564,7 @@ fn place_of_version<T: ReadTables>(
         found = is_it.then_some(record);
     }
     Ok(match found {
+        Some(record) if record.entry().is_shed() => Err(refusals::content_expired(target).into()),
         Some(record) => Ok(Dentry {
             directory: record.directory,
             entry: Some(record.entry().clone()),

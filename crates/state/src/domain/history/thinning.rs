@@ -1,85 +1,118 @@
-//! Decides which short-lived versions of a file are dropped from the history before they expire.
+//! Drops versions of files that are saved very often, before the rest of the history expires.
 //!
-//! A file that is overwritten every second would leave 86,400 versions a day, and could fill the cluster. But a user
-//! who looks back needs only two things: the tree at about a given time, and the last version before a mistake.
-//!
-//! So the history guarantees only the versions that were valid at a full minute, at the moment of a snapshot, or at the
-//! expiry horizon. The code calls these versions *promised*, and the others *unseen*. An unseen version is not dropped
-//! when it is replaced, but only when its successor is replaced, too. So the version directly before the current one is
-//! available to undo a mistake. The successor then *stands in* for the dropped version: its `stands_in_from` stamp
-//! extends it backward over the gap.
-//!
-//! For example, one file is written five times:
-//!
-//! ```text
-//! version  written   result
-//! v1       12:00:50  kept, because it was valid at 12:01:00
-//! v2       12:01:10  dropped when v4 replaces v3
-//! v3       12:01:20  dropped when v5 replaces v4
-//! v4       12:01:30  kept as the previous version; stands in from 12:01:10
-//! v5       12:01:40  current
-//! ```
-//!
-//! A read at 12:01:00 returns v1, which is exact. A read at 12:01:15 returns the stand-in v4. That is the trade-off: a
-//! busy file leaves only about one version per minute, but a read between full minutes may return content that was
-//! written later in the same minute.
+//! A file that is overwritten every second would leave 86,400 versions a day, and could fill the cluster. Every save is
+//! stored first. The leader later chooses the versions to drop ([`busy_names`](super::busy_names)), and `thin` drops
+//! them. The next version then *stands in* for a dropped one: its `stands_in_from` stamp extends it backward over the
+//! gap. A reader recognizes a stand-in by its `since`, which is later than the requested moment.
 //!
 //! Invariants:
 //!
-//! - A name is found at every moment at which it existed. Directories, symbolic links, and entries that were deleted or
-//!   renamed are never thinned out.
+//! - A version that was valid at a full minute, at the moment of a snapshot, or at the expiry horizon is *promised*, and
+//!   is never dropped. No stand-in covers such a moment.
+//! - Directories and symbolic links are never thinned out.
 //! - A version that a restore has replaced is never thinned out, so the restore can be undone.
-//! - Nothing is thinned out in a bucket with versioning, or below a directory that keeps all versions.
+//! - No save is thinned out in a bucket with versioning, or below a directory that keeps all versions.
 
 use std::ops::Range;
 
 use minfs_proto::ids::InodeId;
+use minfs_proto::objects::object_keys::ERASED;
 
-use super::expiry::can_expire_early;
+use super::expiry::{can_expire_early, each_entry};
 use super::past::remove_past;
+use super::renames::{past_at, predecessor, renamed_from};
 use crate::domain::blocks::extents::stored_runs;
 use crate::domain::blocks::pieces::runs_of;
-use crate::domain::formats::{WITH_CLOCK_GUARDS, WITH_INTERIM_VERSIONS, WITH_UNDO_OF_STEPS};
+use crate::domain::command::Applied;
+use crate::domain::formats::WITH_CLOCK_GUARDS;
 use crate::domain::state::{CLOCK_TOLERANCE_MS, Change, Entry, PastEntry, Stamp};
 use crate::domain::tables::{ExpiryKey, ReadTables, Tables};
 use crate::domain::tree::buckets::versioning_at;
 
-/// Returns the history entry directly before `past`, if it may be dropped because its successor `past` has ended, too.
-pub(crate) fn unseen_before<T: ReadTables>(
+/// The most history entries that a temporary file may have, to be dropped together with the version that it became.
+const MAX_TEMPORARY: usize = 8;
+
+/// What changes when one version is dropped.
+pub(super) struct Thinning {
+    /// The version, and its entries under the temporary name from which it was renamed.
+    dropped: Vec<(ExpiryKey, PastEntry)>,
+    /// The next version of the name, which already stands in for the dropped one.
+    next: PastEntry,
+}
+
+/// Drops those of `entries` that are not promised, or as many of them as the work budget allows.
+pub(crate) fn thin<T: Tables>(tables: &mut T, now: i64, entries: &[ExpiryKey]) -> Result<Applied, T::Error> {
+    each_entry(tables, entries, |tables, key| {
+        let Some(Thinning { dropped, next }) = thinning_of(tables, now, key)? else {
+            return Ok(());
+        };
+        for (key, past) in dropped {
+            remove_past(tables, now, key.directory, &key.name, &past)?;
+        }
+        tables.put_past(key.directory, &key.name, &next)
+    })
+}
+
+/// Returns whether `past` is the last state of a save. Otherwise it is a step within a save, or only its attributes were
+/// changed.
+pub(super) fn is_save(past: &PastEntry) -> bool {
+    !past.is_interim() && past.ended_by != Change::Modified
+}
+
+/// Returns how to drop the history entry at `key`, or `None` if it must stay.
+pub(super) fn thinning_of<T: ReadTables>(
+    tables: &T,
+    now_ms: i64,
+    key: &ExpiryKey,
+) -> Result<Option<Thinning>, T::Error> {
+    let Some(past) = past_at(tables, key)?.filter(|_| key.name != ERASED) else {
+        return Ok(None);
+    };
+    let next = tables.next_past(key.directory, &key.name, key.until)?;
+    let can_stand_in = |(name, next): &(String, PastEntry)| {
+        *name == key.name && next.entry.is_file() && next.stood() && !next.entry.is_shed()
+    };
+    let Some((_, mut next)) = next.filter(can_stand_in) else {
+        return Ok(None);
+    };
+    // After a deletion, the stand-in also covers the time in which the name did not exist.
+    if must_stay(tables, now_ms, key.directory, &past, next.entry.first())? {
+        return Ok(None);
+    }
+    next.entry.origin.stands_in_from = Some(past.entry.first());
+    // An editor writes a temporary file, and renames it. That file would keep the content, and no erasure would find it.
+    let mut dropped = Vec::new();
+    let mut temporary = renamed_from(tables, (key.directory, &key.name), &past.entry, past.entry.since)?;
+    while let Some((key, step)) = temporary {
+        let place = (key.directory, key.name.as_str());
+        let is_own_save = !dropped.is_empty() && is_save(&step) && step.entry.size > 0;
+        if is_own_save
+            || dropped.len() >= MAX_TEMPORARY
+            || must_stay(tables, now_ms, key.directory, &step, step.until)?
+            || renamed_from(tables, place, &step.entry, step.entry.since)?.is_some()
+        {
+            return Ok(None);
+        }
+        temporary = predecessor(tables, place, &step.entry)?;
+        dropped.push((key, step));
+    }
+    dropped.push((key.clone(), past));
+    Ok(Some(Thinning { dropped, next }))
+}
+
+/// Returns whether the invariants forbid a gap from the beginning of `past` to `until`.
+fn must_stay<T: ReadTables>(
     tables: &T,
     now_ms: i64,
     directory: InodeId,
-    name: &str,
     past: &PastEntry,
-) -> Result<Option<PastEntry>, T::Error> {
-    let entry = &past.entry;
-    let ended_by = past.ended_by;
-    let is_interim = past.is_interim() && tables.counters()?.format >= WITH_INTERIM_VERSIONS;
-    // Many programs empty a file before they write it, so the content before that is the previous content.
-    let is_emptied = entry.size == 0 && tables.counters()?.format >= WITH_UNDO_OF_STEPS;
-    let before = tables.past_before(directory, name, entry.first())?;
-    let before = before.filter(|before| {
-        let is_superseded = match (before.ended_by, ended_by) {
-            // A mere change of attributes must not drop the previous content, so the pair `(Replaced, Modified)` is not
-            // listed here.
-            (Change::Replaced, Change::Replaced)
-            | (Change::Modified, Change::Replaced | Change::Modified) => true,
-            (Change::Replaced | Change::Modified, _) | (Change::Deleted | Change::Renamed, _) => false,
-        };
-        is_superseded
-            && before.until == entry.first()
-            && before.entry.is_file()
-            && entry.is_file()
-            && !(before.role.kept || before.role.by_restore || past.role.by_restore)
-            && (before.is_interim() || !is_interim)
-            && (before.entry.size == 0 || !is_emptied)
-    });
-    Ok(match before {
-        Some(before) if is_unseen(tables, now_ms, (directory, name), &before.entry, before.until)? => {
-            Some(before)
-        }
-        Some(_) | None => None,
-    })
+    until: Stamp,
+) -> Result<bool, T::Error> {
+    Ok(!past.entry.is_file()
+        || past.role.kept
+        || past.role.by_restore
+        || is_promised(tables, now_ms, &past.entry, until)?
+        || !past.is_interim() && keeps_versions(tables, directory)?)
 }
 
 /// Returns whether `entry`, which was valid until `until`, may be dropped from the history early. That requires that no

@@ -5,7 +5,8 @@
 //! - All names of a file have the same attributes and content. Each name has its own history, and counts in the totals
 //!   of its own ancestor directories.
 //! - An *amendment* replaces a version without creating a history entry; reads of that time then return the new
-//!   version. A version that was valid at a full minute, at a snapshot or at the expiry horizon is never amended.
+//!   version. Only the steps of one save amend each other. A version that was valid at a full minute, at a snapshot or
+//!   at the expiry horizon is never amended.
 
 use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
@@ -13,7 +14,7 @@ use minfs_proto::ids::InodeId;
 use crate::domain::access::rights::Demand;
 use crate::domain::blocks::pieces::{add_references, differing, move_references};
 use crate::domain::command::{AttributeChange, Handle, Refusal, Target};
-use crate::domain::formats::{WITH_INTERIM_VERSIONS, WITH_UNDO_OF_STEPS};
+use crate::domain::formats::{WITH_EVERY_SAVE, WITH_INTERIM_VERSIONS, WITH_UNDO_OF_STEPS};
 use crate::domain::history::change_versions::{store, what_stays};
 use crate::domain::history::inode_names::{
     Name, count_deleted, other_names, present_other_names, quotas_of_deleted,
@@ -29,9 +30,11 @@ use crate::domain::tree::quotas::{Quotas, check_all_bytes, check_claim, check_qu
 use crate::domain::tree::totals::{Growth, add_totals};
 use crate::domain::tree::walk::{Dentry, LastLink, Missing, allowed, is_in_tree, place_of};
 
-/// If a session deletes a file within this many milliseconds of creating it, the file leaves no history. SQLite creates
-/// such a file for each commit. Attributes that the session sets within this time after a write count as part of the
-/// same save.
+/// If a program that keeps its file open pauses for this many milliseconds, the history keeps the version so far.
+const PAUSE_MS: i64 = 1000;
+
+/// Before [`WITH_EVERY_SAVE`], a file that a session deleted within this many milliseconds of creating it left no
+/// history, and a shorter pause did not end a save.
 const SHORT_LIFE_MS: i64 = 5000;
 
 /// Under object lock, if a program pauses for this many milliseconds while it saves a file, the content so far stays as
@@ -323,15 +326,16 @@ fn is_draft<T: ReadTables>(
         && is_unseen(tables, context.now_ms, place, entry, context.stamp)?)
 }
 
-/// Returns whether a file that is being deleted needs no history entry, because the same session created it only
-/// seconds ago and the history is not required to keep it.
+/// Returns whether an older format keeps no history entry for a file that is being deleted, because the same session
+/// created it only seconds ago.
 pub(crate) fn is_short_lived<T: ReadTables>(
     tables: &T,
     context: ChangeContext<'_>,
     place: Name<'_>,
     entry: &Entry,
 ) -> Result<bool, T::Error> {
-    Ok(entry.is_file()
+    Ok(context.format < WITH_EVERY_SAVE
+        && entry.is_file()
         && context.stamp.ms() - entry.first().ms() < SHORT_LIFE_MS
         // Check the creation time, too, because stamps do not show elapsed time while they are ahead of the clock.
         && (entry.attributes.created).is_none_or(|created| context.time.ms.abs_diff(created.ms) < SHORT_LIFE_MS.unsigned_abs())
@@ -364,11 +368,11 @@ fn origin_after(context: ChangeContext<'_>, old: &Entry, revision: Revision) -> 
     }
 }
 
-/// Returns whether `old` is only a part of the save that `revision` continues.
+/// Returns whether `old` is only a part of the save that `revision` continues. The file then has `size` bytes.
 ///
-/// An `fsync` alone does not end a save, because programs also sync in the middle of one. The next save begins when the
-/// program has paused, too, and then overwrites something.
-fn is_unfinished(context: ChangeContext<'_>, old: &Entry, revision: Revision) -> bool {
+/// An `fsync` alone does not end a save, because programs also sync in the middle of one. Neither does a pause alone,
+/// because a download can stall. The next save begins after both, or when the program cuts the file after a pause.
+fn is_unfinished(context: ChangeContext<'_>, old: &Entry, size: u64, revision: Revision) -> bool {
     let Revision::Content {
         is_same_save,
         only_appends,
@@ -377,8 +381,44 @@ fn is_unfinished(context: ChangeContext<'_>, old: &Entry, revision: Revision) ->
     else {
         return false;
     };
+    if context.format >= WITH_EVERY_SAVE {
+        // Only the mount's clock shows a pause of the program. The stamps also show how long the upload took.
+        let has_paused = context.time.ms.abs_diff(old.ctime().ms) >= PAUSE_MS.unsigned_abs();
+        return !has_paused || is_same_save && size >= old.size;
+    }
     let has_paused = !follows_within(context, old, SHORT_LIFE_MS);
     is_same_save || context.format >= WITH_UNDO_OF_STEPS && (only_appends || !has_paused)
+}
+
+/// Returns whether `revision` is another step of the open file whose last step wrote `old`.
+fn goes_on(context: ChangeContext<'_>, old: &Entry, revision: Revision) -> bool {
+    matches!(revision, Revision::Content { amends: true, .. }) && is_writer(context, old)
+}
+
+/// Returns whether `revision` replaces `old` without a history entry.
+fn is_amendment<T: ReadTables>(
+    tables: &T,
+    context: ChangeContext<'_>,
+    place: Name<'_>,
+    old: &Entry,
+    revision: Revision,
+) -> Result<bool, T::Error> {
+    let goes_on = goes_on(context, old, revision);
+    let is_same_step = match revision {
+        Revision::Content { .. } => goes_on && follows_within(context, old, PAUSE_MS),
+        Revision::Attributes => follows_within(context, old, PAUSE_MS),
+        Revision::Rewrite => context.stamp.ms() - old.since.ms() < PAUSE_MS,
+    };
+    if context.format >= WITH_EVERY_SAVE && !is_same_step {
+        return Ok(false);
+    }
+    Ok(match revision {
+        Revision::Content { .. } if !goes_on => old.size == 0 && is_draft(tables, context, place, old)?,
+        Revision::Content { .. } | Revision::Rewrite => {
+            !is_promised(tables, context.now_ms, old, context.stamp)?
+        }
+        Revision::Attributes => is_draft(tables, context, place, old)?,
+    })
 }
 
 /// Replaces `old` with `entry` under one name. `old` moves to the history, unless this change only amends it.
@@ -400,15 +440,12 @@ fn revise_name<T: Tables>(
     }
     (entry.since, entry.origin) = (context.stamp, origin_after(context, &old, revision));
     let growth = growth(&old, entry.size);
-    let goes_on = matches!(revision, Revision::Content { amends: true, .. }) && is_writer(context, &old);
-    let is_amendment = match revision {
-        Revision::Content { .. } if !goes_on => old.size == 0 && is_draft(tables, context, place, &old)?,
-        Revision::Content { .. } | Revision::Rewrite => {
-            !is_promised(tables, context.now_ms, &old, context.stamp)?
-        }
-        Revision::Attributes => is_draft(tables, context, place, &old)?,
+    let pause_ms = if context.format >= WITH_EVERY_SAVE {
+        PAUSE_MS
+    } else {
+        SHORT_LIFE_MS
     };
-    if is_amendment {
+    if is_amendment(tables, context, place, &old, revision)? {
         entry.origin.stands_in_from = Some(old.first());
         entry.origin.writer = old.origin.writer;
         let [lost, gained] = differing(old.pieces(), entry.pieces(), context.format);
@@ -417,16 +454,15 @@ fn revise_name<T: Tables>(
         let (ended_by, role) = match revision {
             // An intermediate state of a file that is still being written does not count as an S3 object version.
             Revision::Content { .. }
-                if goes_on
-                    && (is_unfinished(context, &old, revision)
+                if goes_on(context, &old, revision)
+                    && (is_unfinished(context, &old, entry.size, revision)
                         || versioning_at(tables, directory, name)?.is_some()) =>
             {
                 (Change::Replaced, Role::NONE)
             }
             Revision::Content { .. } => (Change::Replaced, Role::default()),
             Revision::Attributes
-                if context.format >= WITH_INTERIM_VERSIONS
-                    && follows_within(context, &old, SHORT_LIFE_MS) =>
+                if context.format >= WITH_INTERIM_VERSIONS && follows_within(context, &old, pause_ms) =>
             {
                 (Change::Modified, Role::NONE)
             }

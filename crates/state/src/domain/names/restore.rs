@@ -188,6 +188,9 @@ fn put_copy<T: Tables>(
         name,
         entry: old,
     } = place;
+    if source.is_shed() {
+        return Ok(Err(refusals::content_expired(name).into()));
+    }
     let replaced = match &old {
         Some(old) => weight(tables, old)?,
         None => Growth::default(),

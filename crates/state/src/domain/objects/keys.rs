@@ -385,7 +385,7 @@ fn mark_deleted<T: Tables>(
 /// Deletes one version or delete marker. If it was the newest, the previous version becomes current again.
 ///
 /// `expired` is set when a lifecycle rule requests the deletion. The current object must then stay unchanged, and the
-/// content stays in the ordinary history until it expires. Otherwise the content is removed permanently.
+/// content stays in the ordinary history until it expires. Otherwise only snapshots keep the content.
 pub(crate) fn delete_version<T: Tables>(
     tables: &mut T,
     context: ChangeContext<'_>,

@@ -195,6 +195,12 @@ impl Entry {
         matches!(self.kind, EntryKind::File { uneven: true, .. })
     }
 
+    /// Returns whether this is a history entry whose content was freed because space was short. It keeps its size and its
+    /// attributes, but has no blocks.
+    pub fn is_shed(&self) -> bool {
+        self.is_file() && self.size > 0 && self.pieces().is_empty()
+    }
+
     /// Returns whether the file contains a patched block.
     pub fn is_patched(&self) -> bool {
         self.pieces().iter().any(|piece| piece.first.is_patched())
@@ -308,9 +314,10 @@ pub struct Directory {
     pub retained: bool,
     /// The limits on the bytes and files below the directory.
     pub quota: Quota,
-    /// Whether the history keeps every version of the files below the directory, instead of thinning out those that
-    /// were replaced within a minute.
+    /// Whether the history keeps every save of the files below the directory, however often they are saved.
     pub keeps_versions: bool,
+    /// For how many milliseconds the history below the directory is kept, if the directory has its own retention.
+    pub keep_ms: Option<u64>,
     /// The part of the directory's quota that open writes have reserved.
     pub reserved: Reserved,
     /// The number of directories that have a quota, counting this directory and all directories below it.
@@ -348,6 +355,7 @@ impl Directory {
             retained: false,
             quota: Quota::default(),
             keeps_versions: false,
+            keep_ms: None,
             reserved: Reserved::default(),
             quotas: 0,
             height: 0,
@@ -505,6 +513,8 @@ pub struct Counters {
     /// The stamp of the last permanent deletion. It is stored here because such a deletion leaves no trace in the
     /// history.
     pub last_erased: Stamp,
+    /// The stamp at which a directory's retention was last changed. The leader then searches for all retentions again.
+    pub last_retention: Stamp,
     /// The mapping to real times for stamps that were assigned while the stamps were ahead of the clock.
     pub corrections: Corrections,
 }
@@ -517,6 +527,7 @@ impl Default for Counters {
             coded_below: 0,
             encryption_required: false,
             last_erased: Stamp::default(),
+            last_retention: Stamp::default(),
             corrections: Corrections::default(),
             next_inode: 2,
             next_block: 1,

@@ -158,9 +158,13 @@ pub fn place_of<T: ReadTables>(
     if let Ok(Dentry {
         entry: Some(entry), ..
     }) = &found
-        && entry.is_directory()
     {
-        allowed!(check_horizon(tables, entry.inode, at)?);
+        if entry.is_shed() {
+            return Ok(Err(Missing::Denied(refusals::content_expired(target).into())));
+        }
+        if entry.is_directory() {
+            allowed!(check_horizon(tables, entry.inode, at)?);
+        }
     }
     Ok(found)
 }

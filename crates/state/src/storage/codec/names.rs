@@ -225,6 +225,9 @@ struct DirectoryRecord {
     /// The stored value of `Directory::renamed`. Added in format 16.
     #[prost(fixed64, tag = "26")]
     renamed: u64,
+    /// The stored value of `Directory::keep_ms`. Added in format 18.
+    #[prost(uint64, optional, tag = "40")]
+    keep_ms: Option<u64>,
 }
 
 fn decoded<T>(what: &str, part: Result<T, DecodeError>) -> Result<T, StorageError> {
@@ -484,6 +487,7 @@ pub fn encode_directory(directory: &Directory) -> Vec<u8> {
         retained,
         quota,
         keeps_versions,
+        keep_ms,
         reserved,
         quotas,
         height,
@@ -503,6 +507,7 @@ pub fn encode_directory(directory: &Directory) -> Vec<u8> {
         quota_bytes: quota.bytes,
         quota_files: quota.files,
         keeps_versions: *keeps_versions,
+        keep_ms: *keep_ms,
         version_bytes: versions.bytes,
         version_files: versions.files,
         retained: *retained,
@@ -547,6 +552,7 @@ pub fn decode_directory(bytes: &[u8]) -> Result<Directory, StorageError> {
             files: record.quota_files,
         },
         keeps_versions: record.keeps_versions,
+        keep_ms: record.keep_ms,
         reserved: Reserved {
             growth: Totals {
                 bytes: record.reserved_bytes,

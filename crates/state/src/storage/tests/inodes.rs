@@ -15,9 +15,12 @@ use crate::domain::names::inodes::resolve;
 use crate::domain::state::{HIDDEN, Lock, Right, SessionId, Special, Time};
 
 mod bookings;
+mod erasure;
 mod format_15;
 mod leases;
 mod random;
+mod saves;
+mod space;
 mod undo;
 
 /// A state of the newest format, and a clock.

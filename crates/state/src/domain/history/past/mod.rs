@@ -24,7 +24,7 @@
 //! were valid at that stamp from expiring.
 //!
 //! The cost is space: deleted data stays on disk until its entry expires. Also, the history is indexed by name only, so
-//! it cannot list the former names of a file.
+//! only a scan finds the copies of a file.
 //!
 //! `namespace`, `finalize` and `restore` move entries to the history with the functions here, and `expiry` removes
 //! them.
@@ -40,12 +40,13 @@
 use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
 
-use super::thinning::unseen_before;
 use crate::domain::access::rights::{Access, Demand};
 use crate::domain::blocks::pieces::{add_references, remove_references};
 use crate::domain::blocks::replicas::discard_open_writes;
 use crate::domain::command::{Refusal, Target};
-use crate::domain::formats::{WITH_AUTHORS, WITH_CREATION_TIMES, WITH_UNDO_OF_STEPS, WITH_VERSIONS};
+use crate::domain::formats::{
+    WITH_AUTHORS, WITH_CREATION_TIMES, WITH_EVERY_SAVE, WITH_UNDO_OF_STEPS, WITH_VERSIONS,
+};
 use crate::domain::state::{
     Attributes, Change, Directory, Entry, EntryKind, PastEntry, Right, Role, SessionId, Stamp, Time,
 };
@@ -160,7 +161,7 @@ pub(crate) fn retire<T: Tables>(
 }
 
 /// Adds `past` to the history, with the role that the caller has set. In a bucket with versioning, versions and delete
-/// markers are protected from expiry. Elsewhere, short-lived predecessors are thinned out.
+/// markers are protected from expiry.
 pub(crate) fn retire_as<T: Tables>(
     tables: &mut T,
     now: i64,
@@ -172,16 +173,8 @@ pub(crate) fn retire_as<T: Tables>(
         past.role.kept = past.is_version() || past.is_marker();
         past.role.null_marker = past.is_marker() && versioning == Versioning::Suspended;
         retain(tables, &past)?;
-    } else if has_versions(tables)? {
-        // At most two predecessors can be thinned out: the same content with older attributes, and the content before
-        // that.
-        for _ in 0..2 {
-            let Some(before) = unseen_before(tables, now, directory, name, &past)? else {
-                break;
-            };
-            remove_past(tables, now, directory, name, &before)?;
-            past.entry.origin.stands_in_from = Some(before.entry.first());
-        }
+    } else if (WITH_VERSIONS..WITH_EVERY_SAVE).contains(&tables.counters()?.format) {
+        older_formats::thin_before(tables, now, directory, name, &mut past)?;
     }
     file_past(tables, directory, name, None, &past)
 }

@@ -3,4 +3,5 @@
 pub(super) mod golden;
 pub(super) mod golden_17;
 pub(super) mod golden_commands;
+mod golden_history;
 pub(super) mod size;

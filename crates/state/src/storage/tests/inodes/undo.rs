@@ -16,17 +16,17 @@ use crate::storage::codec;
 
 const DAY_MS: i64 = 86_400_000;
 
-fn of_format(format: u32) -> Rig {
+pub(super) fn of_format(format: u32) -> Rig {
     let mut rig = Rig::new();
     rig.ok(UpkeepOp::RaiseFormat { format });
     rig
 }
 
-fn text(raw: &str, content: &'static str) -> Op {
+pub(super) fn text(raw: &str, content: &'static str) -> Op {
     put(raw, content.as_bytes(), &[1, 2])
 }
 
-fn set(raw: &str, name: &str, value: &str) -> Op {
+pub(super) fn set(raw: &str, name: &str, value: &str) -> Op {
     let attributes = AttributeChange {
         extended: [(name.to_owned(), Some(value.into()))].into(),
         ..AttributeChange::default()
@@ -61,7 +61,7 @@ fn bring(raw: &str, at: Stamp, purpose: Purpose) -> Op {
 }
 
 /// `content` at the offset 0. `None` truncates the file.
-fn write(file: &Handle, content: Option<&'static str>, amends: bool, is_same_save: bool) -> Op {
+pub(super) fn write(file: &Handle, content: Option<&'static str>, amends: bool, is_same_save: bool) -> Op {
     let range = |content: &'static str| WriteRange {
         offset: Some(0),
         source: Source::Content(content.into()),
@@ -77,7 +77,7 @@ fn write(file: &Handle, content: Option<&'static str>, amends: bool, is_same_sav
 }
 
 impl Rig {
-    fn all(&mut self, ops: impl IntoIterator<Item = Op>) -> Stamp {
+    pub(super) fn all(&mut self, ops: impl IntoIterator<Item = Op>) -> Stamp {
         for op in ops {
             self.ok(op);
         }
@@ -85,11 +85,11 @@ impl Rig {
         counters(&self.storage).last_stamp
     }
 
-    fn entry(&self, raw: &str) -> Entry {
+    pub(super) fn entry(&self, raw: &str) -> Entry {
         find(&self.storage, raw).unwrap()
     }
 
-    fn size_at(&self, raw: &str, at: Stamp) -> Result<u64, Reason> {
+    pub(super) fn size_at(&self, raw: &str, at: Stamp) -> Result<u64, Reason> {
         let read = |view: &StateView<'_>| {
             let access = Access::of(view, &self.subject, self.now)?.unwrap();
             place_at(view, access.to(Right::Read), &target(raw), at, LastLink::Follow)
@@ -99,7 +99,7 @@ impl Rig {
     }
 
     /// The sizes of the versions of a key in `/b`, the newest first. `None` is a delete marker.
-    fn versions(&self, key: &str) -> Vec<Option<u64>> {
+    pub(super) fn versions(&self, key: &str) -> Vec<Option<u64>> {
         let bucket = self.entry("/b");
         let read = |view: &StateView<'_>| {
             let mut versions = Versions::of_key(bucket.inode, key, View::of(view, &bucket)?);
@@ -113,7 +113,7 @@ impl Rig {
     }
 
     /// A bucket whose versions are locked for a day.
-    fn lock(&mut self, raw: &str) {
+    pub(super) fn lock(&mut self, raw: &str) {
         let default = Some((RetentionMode::Compliance, Period::Days(1)));
         self.all([
             mkdir(raw),

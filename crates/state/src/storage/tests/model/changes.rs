@@ -92,6 +92,7 @@ impl Model {
             ClientOp::Put { .. } => self.put_content(moment, op),
             ClientOp::Compose { .. } => self.compose(moment, op),
             ClientOp::DeleteForever { target, recursive } => self.delete_forever(moment, target, *recursive),
+            ClientOp::ErasePast { .. } | ClientOp::SetRetention { .. } => panic!("tested by example"),
             ClientOp::Require { target, version } => self.require(target, *version),
             ClientOp::ForgetChange { target, change } => self.forget_change(moment, target, *change),
             ClientOp::MoveInside { .. }

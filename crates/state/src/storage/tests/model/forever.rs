@@ -83,6 +83,9 @@ impl Model {
             (None, _, Some((since, _))) => since,
             _ => Stamp::PRESENT,
         };
+        if begun.is_some() && self.snapshots.values().any(|at| (change..end).contains(at)) {
+            return Err(RefusalKind::FailedPrecondition);
+        }
         let mut back = older.map(|older| self.node_of(directory, name, &older.entry));
         if let (Some(back), Stamp::PRESENT) = (&mut back, end)
             && present.as_ref().is_none_or(|present| present.inode != back.inode)

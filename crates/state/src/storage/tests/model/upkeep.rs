@@ -53,6 +53,8 @@ impl Model {
             }
             UpkeepOp::ReviewWrites { .. }
             | UpkeepOp::ExpireEarly { .. }
+            | UpkeepOp::Thin { .. }
+            | UpkeepOp::ShedContent { .. }
             | UpkeepOp::ResealKey { .. }
             | UpkeepOp::AskMountsToFlush
             | UpkeepOp::SetSignOnRules(_)
