@@ -128,7 +128,7 @@ history:
   # How long deleted and replaced files are kept. 0 turns the history off, so the blocks of deleted files are freed
   # immediately.
   keep: 7d
-  # When less than this fraction of the DataServers' space is free, the oldest history is deleted early.
+  # When less than this fraction of the DataServers' space is free, the largest history is deleted early.
   min_free: 0.15
 
 # The leader can make backups on a schedule. See docs/guides/backup.md.

@@ -200,7 +200,7 @@ section! {
         /// `keep`: how long deleted and replaced files are kept. 0 turns the history off, so their blocks are freed
         /// immediately.
         keep: Duration = seconds(7 * 24 * 3600), duration_or_zero;
-        /// `min_free`: when less than this fraction (0 to 1) of the DataServers' space is free, the oldest history
+        /// `min_free`: when less than this fraction (0 to 1) of the DataServers' space is free, the largest history
         /// expires early.
         min_free: f64 = 0.15, share;
     }

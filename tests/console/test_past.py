@@ -91,7 +91,6 @@ class Past(Case):
 
     def test_versions_say_who_and_what_changed(self):
         self.servers.fill(self.dir, {"plan": "one\ntwo\n"})
-        # Without it, a version that stands for less than a minute is not kept.
         self.servers.minfs("snapshot", "create", "first-plan")
         self.page = self.sign_in(self.servers.add_user("editor", f"write {self.dir}"))
         token = self.page.locator("meta[name=token]").get_attribute("content")

@@ -79,10 +79,11 @@ fn rank(state: &StateReader) -> Result<Ranking, StorageError> {
 }
 
 impl SchedulerActor {
-    /// Returns whether the format of the state lets single entries lose their content.
+    /// Returns whether single entries can lose their content. An operator who wants all space to be free wants no history
+    /// to be spared.
     pub(super) fn can_shed(&self) -> bool {
         let counters = self.state.read(|view| view.counters());
-        counters.is_ok_and(|counters| counters.format >= WITH_SHED_CONTENT)
+        self.settings.min_free < 1.0 && counters.is_ok_and(|counters| counters.format >= WITH_SHED_CONTENT)
     }
 
     /// Returns a future that frees as much content of the history as helps.

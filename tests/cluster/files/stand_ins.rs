@@ -5,7 +5,8 @@ use std::process::Stdio;
 
 use chrono::{DateTime, SecondsFormat, Utc};
 use minfs_client::files::{Content, Files, TransferOptions};
-use minfs_client::{Client, Moment};
+use minfs_client::proto::v1::Copy;
+use minfs_client::{Client, Moment, Operation};
 use serde_json::Value;
 
 use crate::support::blocks::DataServers;
@@ -35,18 +36,43 @@ fn time(unix_ms: i64) -> String {
     time.to_rfc3339_opts(SecondsFormat::Millis, true)
 }
 
-/// Writes three versions of the files within one minute. Returns their directory, the moments of the first and of the second
-/// versions, and the time of the second version of `sub/f0`.
-async fn three_versions(client: &Client) -> (String, [String; 3]) {
+/// Replaces the files below `directory` so often that the leader thins out their version of the moment `first`.
+async fn push_out(client: &Client, directory: &str, first: i64) {
+    let paths = Vec::from_iter((0..7).map(|number| format!("{directory}/sub/f{number}")));
+    for path in &paths {
+        let copy = Operation::Copy(Copy {
+            from: Some(path.as_str().into()),
+            to: Some(path.as_str().into()),
+            replace: true,
+            ..Copy::default()
+        });
+        for _ in 0..4 {
+            client.change_all(vec![copy.clone(); 280]).await.unwrap();
+        }
+    }
+    let then = Moment::time(first);
+    for path in &paths {
+        eventually("the first version is thinned out", async || {
+            then.stand_in(&client.at(then).stat(path).await.unwrap())
+                .is_some()
+        })
+        .await;
+    }
+}
+
+/// Writes two versions of the files, of which only the second is kept. Returns their directory, the moments of the first
+/// and of the second versions, and the time of the second version of `sub/f0`.
+async fn two_versions(client: &Client) -> (String, [String; 3]) {
     for attempt in 0..3 {
         let directory = format!("/d{attempt}");
         let below = format!("{directory}/sub");
         client.create_with_parents(&below).await.unwrap();
         let (begun, first) = write_files(client, &directory, "one").await;
         let (given, second) = write_files(client, &directory, "two").await;
-        let (_, end) = write_files(client, &directory, "three").await;
-        // What stands at the end of a minute is kept.
-        if begun / 60_000 == end / 60_000 {
+        // What stands at the end of a minute is kept, and so is what a snapshot has.
+        if (begun - 1) / 60_000 == second / 60_000 {
+            client.create_snapshot("second").await.unwrap();
+            push_out(client, &directory, first).await;
             return (directory, [first, second, given].map(time));
         }
     }
@@ -68,7 +94,7 @@ async fn every_command_that_reads_the_past_names_a_stand_in() {
     let _turn = shared_turn();
     let cluster = Cluster::formed(Setup::with_nodes(1)).await;
     let _data_servers = DataServers::started(&cluster, 3).await;
-    let (top, [first, second, given]) = three_versions(&cluster.any_client().await).await;
+    let (top, [first, second, given]) = two_versions(&cluster.any_client().await).await;
     let servers = cluster.servers();
     let file = format!("{top}/sub/f0");
     let local = tempfile::tempdir().unwrap();

@@ -134,3 +134,37 @@ async fn what_is_deleted_forever_does_not_come_back() {
         assert_eq!(scene.minfs(&["rm", "--forever", "/f"]).await.0, Exit::NotFound);
     }
 }
+
+#[tokio::test]
+async fn an_erasure_is_literal_follows_renames_and_fails_beside_a_copy() {
+    let scene = TestEnv::unused();
+    scene.begin_with(&[("a1", "precious"), ("key", "secret"), ("other", "text")]);
+    assert_eq!(scene.minfs(&["rm", "--forever", "/a[1]"]).await.0, Exit::NotFound);
+    assert_eq!(
+        scene.minfs(&["rm", "--forever", "--glob", "/a[1]"]).await.0,
+        Exit::Ok
+    );
+    assert_eq!(scene.minfs(&["stat", "/a1"]).await.0, Exit::NotFound);
+
+    let then = scene.now().await;
+    scene.minfs(&["mv", "/key", "/leaked"]).await;
+    scene.minfs(&["cp", "minfs:/leaked", "minfs:/copy"]).await;
+    assert_eq!(
+        scene.minfs(&["rm", "-n", "--forever", "/leaked"]).await.0,
+        Exit::Mistake
+    );
+    assert_eq!(scene.minfs(&["cat", "--at", &then, "/key"]).await.1, "secret");
+    let error = scene
+        .client()
+        .await
+        .delete_forever("/leaked", false)
+        .await
+        .unwrap_err();
+    assert!(error.to_string().ends_with("is also in /copy"), "{error}");
+    assert_eq!(
+        scene.minfs(&["cat", "--at", &then, "/key"]).await.0,
+        Exit::NotFound
+    );
+    assert_eq!(scene.minfs(&["rm", "--forever", "/copy"]).await.0, Exit::Ok);
+    assert_eq!(scene.minfs(&["cat", "--at", &then, "/other"]).await.1, "text");
+}

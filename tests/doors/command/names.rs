@@ -254,6 +254,32 @@ async fn patterns_stand_for_the_paths_that_match() {
 }
 
 #[tokio::test]
+async fn the_history_of_a_directory_is_measured_and_can_be_turned_off() {
+    let scene = TestEnv::unused();
+    scene.begin_with(&[("d/live", "1234"), ("d/gone", "123456"), ("kept", "12")]);
+    done(&scene, &[&["cp", "minfs:/d/live", "minfs:/d/copy"]]).await;
+    done(&scene, &[&["rm", "/d/gone", "/d/copy", "/kept"]]).await;
+    let du = async || scene.minfs(&["du", "--history", "/"]).await.1;
+    assert_eq!(
+        du().await,
+        "4       6       0       /d\n4       8       0       /\n"
+    );
+    assert_eq!(
+        scene.minfs(&["retention", "/d", "--set", "9000d"]).await.0,
+        Exit::Mistake
+    );
+    assert_eq!(
+        scene.minfs(&["retention", "/d", "--set", "none"]).await.1,
+        "none, set by /d\n"
+    );
+    until("the history of /d has expired", EVENTUALLY, async || {
+        (du().await == "4       0       0       /d\n4       2       0       /\n").then_some(())
+    })
+    .await;
+    done(&scene, &[&["restore", "/kept"]]).await;
+}
+
+#[tokio::test]
 async fn sizes_and_limits_of_directories_are_shown() {
     let scene = TestEnv::of(Cluster::own(|config| {
         config.scheduler.fsck_interval = Duration::from_millis(100)

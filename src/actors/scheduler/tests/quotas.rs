@@ -80,3 +80,34 @@ async fn the_write_of_an_old_client_counts_when_a_data_server_reports_its_block(
     };
     wait_until("the write counts", || reserved() == 40).await;
 }
+
+#[actix::test]
+async fn a_small_history_stays_on_a_nearly_full_disk_and_a_large_one_gives_way() {
+    let mut harness = with_quota().await;
+    let format = minfs_state::domain::formats::WITH_SHED_CONTENT;
+    harness
+        .state
+        .apply(UpkeepOp::RaiseFormat { format }.into())
+        .unwrap();
+    let files = [("/small", 1), ("/large", 100)].map(|(path, blocks)| {
+        let run = harness.write(path, blocks, &[1, 2]);
+        harness.state.apply(delete(path)).unwrap();
+        run.first
+    });
+    // The history holds 808 bytes on the disks.
+    for (free, kept) in [(1400, [true, true]), (0, [true, false])] {
+        for server in [1, 2] {
+            harness.change(server, |report| {
+                report.total_capacity = 10_000;
+                report.free_space = free;
+            });
+        }
+        harness.gc().await;
+        harness.reclaims().await;
+        let reader = harness.state.reader();
+        assert_eq!(
+            files.map(|first| reader.read(|view| view.run(first)).unwrap().is_some()),
+            kept
+        );
+    }
+}

@@ -47,10 +47,6 @@ pub struct Space {
 impl Space {
     /// Returns how many bytes to free, of a history that holds `held` bytes on the disks.
     pub fn to_free(self, held: u64) -> u64 {
-        // An operator who wants all space to be free wants no history.
-        if self.free.saturating_add(self.missing) >= self.capacity {
-            return held;
-        }
         let negligible = (self.capacity / PARTS_OF_CAPACITY).min(NEGLIGIBLE);
         let allowed = (self.free.saturating_add(held) / PARTS_OF_ROOM).max(negligible);
         held.saturating_sub(allowed).min(self.missing)
@@ -232,7 +228,6 @@ mod tests {
             (260, 40, 900, 40),
             (0, 300, 10, 0),
             (0, 300, 400, 300),
-            (260, 1740, 1, 1),
         ] {
             let space = Space {
                 free: free * MB,

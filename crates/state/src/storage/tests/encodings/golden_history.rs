@@ -67,11 +67,11 @@ fn the_retention_keeps_its_bytes() {
     let mut counters = Counters::default();
     // 40 last_retention
     let golden = [
-        &codec::encode_counters(&counters)[..],
+        &codec::encode_counters(counters)[..],
         b"\xc1\x02\x07\0\0\0\0\0\0\0",
     ]
     .concat();
     counters.last_retention = Stamp(7);
-    assert_eq!(codec::encode_counters(&counters), golden);
+    assert_eq!(codec::encode_counters(counters), golden);
     assert_eq!(codec::decode_counters(&golden).unwrap(), counters);
 }
