@@ -278,6 +278,7 @@ impl FileSystem for Handler {
 
     type ListStream = BoxStream<v1::ListPage>;
     type HistoryStream = BoxStream<v1::HistoryPage>;
+    type TimelineStream = BoxStream<v1::HistoryPage>;
     type WatchStream = BoxStream<v1::WatchPage>;
 
     unsupported! {
@@ -289,6 +290,7 @@ impl FileSystem for Handler {
         locate_page(v1::LocatePageRequest) -> v1::LocatePageResponse;
         renew_ticket(v1::Block) -> v1::Block;
         history(v1::HistoryRequest) -> Self::HistoryStream;
+        timeline(v1::TimelineRequest) -> Self::TimelineStream;
         list_snapshots(v1::ListSnapshotsRequest) -> v1::ListSnapshotsResponse;
         list_objects(v1::ListObjectsRequest) -> v1::ListObjectsResponse;
         list_versions(v1::ListObjectsRequest) -> v1::ListVersionsResponse;

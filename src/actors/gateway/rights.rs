@@ -52,7 +52,7 @@ pub(super) fn rule_of(rpc: Rpc) -> Rule {
         Rpc::SyncWAL | Rpc::RequestWALSync => Rule::Anybody,
         Rpc::Heartbeat | Rpc::ReportBlocks | Rpc::OfferBlocks => Rule::DataServer,
         Rpc::CreateNode | Rpc::DeleteNode | Rpc::FinalizeWrite | Rpc::Change => Rule::Change,
-        Rpc::GetNodeInfo | Rpc::ListDirectory | Rpc::Stat | Rpc::List => Rule::See,
+        Rpc::GetNodeInfo | Rpc::ListDirectory | Rpc::Stat | Rpc::List | Rpc::Timeline => Rule::See,
         // If the call allocates blocks, the right to write is checked when the allocation is applied.
         Rpc::GetBlockLocations => Rule::Read,
         Rpc::GetReplicationInfo

@@ -71,6 +71,17 @@ impl From<dfs::FileType> for v1::Kind {
     }
 }
 
+impl v1::Version {
+    /// Returns the target that finds this version of a timeline at the moment `at`, whatever has become of its directory.
+    pub fn place(&self) -> v1::Target {
+        let name = self.node.as_ref().map_or("", |node| &node.name);
+        v1::Target {
+            directory: self.directory,
+            path: if name.is_empty() { "/" } else { name }.to_owned(),
+        }
+    }
+}
+
 impl v1::Condition {
     /// The condition that the file does not exist yet.
     pub const MISSING: Self = v1::Condition { version: 0 };

@@ -5,6 +5,7 @@
 
 pub(crate) mod changes;
 pub(crate) mod pages;
+pub(crate) mod timeline;
 pub(crate) mod watch;
 
 use futures::future::{BoxFuture, join_all};
@@ -394,33 +395,8 @@ impl Client {
         })
     }
 
-    /// Returns all versions of the entry at `target` that the history still keeps, from the oldest to the current
-    /// version.
-    ///
-    /// # Errors
-    /// Returns [`Error::NotFound`] if the name never existed, or all its versions have expired.
-    ///
-    /// # Examples
-    ///
-    /// ```no_run
-    /// # async fn example(client: minfs_client::Client) -> Result<(), Box<dyn std::error::Error>> {
-    /// use minfs_client::Moment;
-    ///
-    /// for version in client.history("/reports/june.csv").await? {
-    ///     if let Some(file) = version.node {
-    ///         let since = Moment::of_change(file.version).unix_ms();
-    ///         println!("{} bytes, from Unix millisecond {since} on", file.size);
-    ///     }
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn history(&self, target: impl Into<Target>) -> Result<Vec<Version>> {
-        self.versions(target, false, 0).await
-    }
-
-    /// Returns the newest `count` versions of the entry at `target`, oldest first. A `count` of 0 returns the whole
-    /// [`Self::history`].
+    /// Returns the newest `count` versions of one name in its present directory, oldest first. A `count` of 0 returns all.
+    /// Unlike [`Self::timeline`], it follows no rename, and reads no earlier directory with the same path.
     ///
     /// # Errors
     /// Returns [`Error::NotFound`] if the name never existed, or all its versions have expired.
@@ -429,7 +405,7 @@ impl Client {
     }
 
     /// Returns the newest versions of the entry at `target`, oldest first. Starts with `count` versions, and fetches
-    /// more until `is_enough` accepts them or the [`Self::history`] is complete.
+    /// more until `is_enough` accepts them or [`Self::newest_versions`] has no more.
     ///
     /// # Errors
     /// Returns [`Error::NotFound`] if the name never existed, or all its versions have expired.
@@ -450,12 +426,13 @@ impl Client {
         })
     }
 
-    /// The names in a directory that were deleted, each with its last version.
+    /// The names that were deleted in one directory, each with its last version. Unlike [`Self::deleted`], it reads no
+    /// earlier directory with the same path.
     ///
     /// # Errors
     /// Returns [`Error::NotFound`] if `target` does not exist, and [`Error::FailedPrecondition`] if it is not a
     /// directory.
-    pub async fn deleted(&self, target: impl Into<Target>) -> Result<Vec<Version>> {
+    pub async fn deleted_names(&self, target: impl Into<Target>) -> Result<Vec<Version>> {
         self.versions(target, true, 0).await
     }
 

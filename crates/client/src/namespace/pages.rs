@@ -2,7 +2,9 @@
 //! a stream, the client continues with another server.
 
 use futures::future::BoxFuture;
-use minfs_proto::v1::{HistoryPage, HistoryRequest, ListPage, ListRequest, Node, Target, Version};
+use minfs_proto::v1::{
+    HistoryPage, HistoryRequest, ListPage, ListRequest, Node, Target, TimelineRequest, Version,
+};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -62,18 +64,30 @@ impl Client {
             deleted,
             newest,
         };
-        let mut answers: Answers<HistoryRequest, HistoryPage> =
-            Answers::new(self, request, |server, request| {
-                Box::pin(async move { server.files().history(request).await })
-            });
-        let mut versions = Vec::new();
-        loop {
-            match answers.next().await? {
-                PagedResponse::Page(page) => versions.extend(page.versions),
-                PagedResponse::End => return Ok(versions),
-                // A history request cannot resume in the middle, so start again from the beginning.
-                PagedResponse::Broken => versions.clear(),
-            }
+        let answers = Answers::new(self, request, |server, request| {
+            Box::pin(async move { server.files().history(request).await })
+        });
+        all_versions(answers).await
+    }
+
+    pub(super) async fn read_timeline(&self, request: TimelineRequest) -> Result<Vec<Version>> {
+        let answers = Answers::new(self, request, |server, request| {
+            Box::pin(async move { server.files().timeline(request).await })
+        });
+        all_versions(answers).await
+    }
+}
+
+async fn all_versions<Q: Clone + Send + Sync + 'static>(
+    mut answers: Answers<Q, HistoryPage>,
+) -> Result<Vec<Version>> {
+    let mut versions = Vec::new();
+    loop {
+        match answers.next().await? {
+            PagedResponse::Page(page) => versions.extend(page.versions),
+            PagedResponse::End => return Ok(versions),
+            // A history request cannot resume in the middle, so start again from the beginning.
+            PagedResponse::Broken => versions.clear(),
         }
     }
 }

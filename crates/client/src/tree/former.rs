@@ -32,7 +32,7 @@ pub(super) struct Former {
 /// # Errors
 /// Returns [`Error::NotFound`] if the path never existed, or all its versions have expired.
 pub async fn history(client: &Client, path: &str) -> Result<Vec<Version>> {
-    match client.history(path).await {
+    match client.newest_versions(path, 0).await {
         Err(error @ Error::NotFound(_)) => Ok(find(client, path, &REMOVED).await?.ok_or(error)?.versions),
         versions => versions,
     }
@@ -147,7 +147,7 @@ fn inode(version: &Version) -> u64 {
 
 /// Returns the versions at `target`, or none if it has no history that the user may read.
 async fn versions_at(client: &Client, target: Target) -> Result<Vec<Version>> {
-    match client.history(target).await {
+    match client.newest_versions(target, 0).await {
         Err(Error::NotFound(_) | Error::Denied(_) | Error::FailedPrecondition(_)) => Ok(Vec::new()),
         versions => versions,
     }

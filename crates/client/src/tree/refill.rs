@@ -103,7 +103,7 @@ pub(super) fn refill<'a>(
         let mut last_write = 0;
         loop {
             if let Some(folder) = unread.take() {
-                for version in client.deleted(child(folder.inode, "")).await? {
+                for version in client.deleted_names(child(folder.inode, "")).await? {
                     if let Some(node) = version.node.clone()
                         && version.caller == removed.caller
                         && version.until <= began.number() + 1

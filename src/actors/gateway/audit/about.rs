@@ -59,6 +59,7 @@ about! {
     v1::LocatePageRequest: it => path_of(it.target.as_ref());
     v1::Block: it => format!("block {}", it.id);
     v1::HistoryRequest: it => path_of(it.target.as_ref());
+    v1::TimelineRequest: it => path_of(it.target.as_ref());
     v1::ListSnapshotsRequest: _it => String::new();
     v1::WatchRequest: it => path_of(it.target.as_ref());
     admin::GetNodeStatusRequest: _it => String::new();

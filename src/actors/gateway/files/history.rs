@@ -1,5 +1,5 @@
-//! Handles requests about the history: the list of snapshots, the versions of a name, and the deleted entries of a
-//! directory.
+//! Handles requests about the history: the list of snapshots, and the records of one name or of one directory, from which
+//! an S3 gateway derives its events. For the versions of a path, see `timeline`.
 
 use std::sync::Arc;
 
@@ -212,31 +212,39 @@ fn version(
         is_interim: past.is_interim(),
         by_rmdir: past.role.by_rmdir,
         author: past.entry.attributes.author.clone(),
-        deleted_files: deleted_files(view, &past)?,
+        deleted_files: match past.ended_by {
+            Change::Deleted if past.entry.is_directory() => deleted_files(view, past.entry.inode, until)?,
+            _ => None,
+        },
         node: Some(node(view, now_ms, name, past.entry, until.before())?),
         until: until.0,
-        ended_by: match past.ended_by {
-            Change::Deleted => v1::Change::Deleted,
-            Change::Replaced => v1::Change::Replaced,
-            Change::Renamed => v1::Change::Renamed,
-            Change::Modified => v1::Change::Modified,
-        }
-        .into(),
+        ended_by: change_to_proto(past.ended_by).into(),
         caller: past.caller,
+        ..v1::Version::default()
     })
 }
 
-/// Returns how many files a deleted directory contained, for `Version::deleted_files`. Returns `None` for other
-/// entries, or if the count is unreliable.
-fn deleted_files(view: &StateView<'_>, past: &PastEntry) -> Result<Option<u64>, StorageError> {
-    if !past.entry.is_directory() || past.ended_by != Change::Deleted {
-        return Ok(None);
+pub(super) fn change_to_proto(change: Change) -> v1::Change {
+    match change {
+        Change::Deleted => v1::Change::Deleted,
+        Change::Replaced => v1::Change::Replaced,
+        Change::Renamed => v1::Change::Renamed,
+        Change::Modified => v1::Change::Modified,
     }
+}
+
+/// Returns how many files the directory `inode` contained when it was deleted at `until`, for `Version::deleted_files`.
+/// Returns `None` if it was not deleted then, or if the count is unreliable.
+pub(super) fn deleted_files(
+    view: &StateView<'_>,
+    inode: InodeId,
+    until: Stamp,
+) -> Result<Option<u64>, StorageError> {
     let horizon = view.counters()?.horizon;
     // Use the totals only if they are still right. They are not updated when history expires, and the totals of a
     // retained directory do not include its versions.
-    let record = view.directory(past.entry.inode)?.filter(|record| {
-        record.deleted == Some(past.until) && past.until > horizon.max(record.horizon) && !record.retained
+    let record = view.directory(inode)?.filter(|record| {
+        record.deleted == Some(until) && until > horizon.max(record.horizon) && !record.retained
     });
     Ok(record.map(|record| record.totals.files))
 }

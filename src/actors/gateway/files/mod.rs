@@ -4,7 +4,7 @@
 //!
 //! - `changes` carries out operations that change the namespace.
 //! - `reads` stats and lists entries, in the present or at an earlier moment.
-//! - `history` lists versions and snapshots.
+//! - `timeline` lists the versions of a path, and `history` the records of a name, and the snapshots.
 //! - `locations` finds the blocks of files, `readable` describes each block for its reader, and `tickets` renews the
 //!   permission to access a block.
 //! - `objects` lists directories the way an object store does.
@@ -36,6 +36,7 @@ mod reads;
 mod restores;
 mod sessions;
 mod tickets;
+mod timeline;
 mod watch;
 
 pub(super) use operations::OPERATIONS;
@@ -152,6 +153,17 @@ impl FileSystem for FileService {
         let (call, message) = self.0.accept(request);
         self.0
             .respond(&call, history::history(&self.0, &call, message).await)
+    }
+
+    type TimelineStream = BoxStream<HistoryPage>;
+
+    async fn timeline(
+        &self,
+        request: Request<TimelineRequest>,
+    ) -> Result<Response<Self::TimelineStream>, Status> {
+        let (call, message) = self.0.accept(request);
+        self.0
+            .respond(&call, timeline::timeline(&self.0, &call, message).await)
     }
 
     async fn list_snapshots(

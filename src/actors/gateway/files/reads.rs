@@ -15,13 +15,14 @@ use minfs_state::domain::content::holes::holes;
 use minfs_state::domain::history::inode_names::link_count;
 use minfs_state::domain::history::past::{Page, children_at};
 use minfs_state::domain::history::read_versions::place_at;
+use minfs_state::domain::history::timeline::renames::entry_before_rename;
 use minfs_state::domain::names::inodes::{ResolvedHandle, resolve};
 use minfs_state::domain::state::{Entry, EntryKind, Stamp};
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::domain::tree::buckets::{Arrival, arrival};
 use minfs_state::domain::tree::object_lock::now;
 use minfs_state::domain::tree::quotas;
-use minfs_state::domain::tree::walk::{Dentry, LastLink, entry_before_rename};
+use minfs_state::domain::tree::walk::{Dentry, LastLink};
 use minfs_state::encoding::{
     bucket_lock_to_proto, moment_from_proto, moment_to_proto, object_lock_to_proto, special_to_proto,
     target_from_proto, time_to_proto,
@@ -251,7 +252,7 @@ pub(super) fn directory_at(
 
 /// Converts an entry like `node`, but hides what the caller may not see. If a directory is visible only because it
 /// leads to a path that the caller may read, only its name, inode, kind, mode and owner are shown.
-fn visible_node(
+pub(super) fn visible_node(
     view: &StateView<'_>,
     now_ms: i64,
     visibility: Visibility,

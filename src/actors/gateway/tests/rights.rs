@@ -223,6 +223,10 @@ impl Secured {
                 target,
                 ..Default::default()
             })),
+            Rpc::Timeline => ask_for_stream!(files.timeline(v1::TimelineRequest {
+                target,
+                ..Default::default()
+            })),
             Rpc::ListSnapshots => ask!(files.list_snapshots(v1::ListSnapshotsRequest {})),
             Rpc::Watch => ask_for_stream!(files.watch(v1::WatchRequest {
                 target,
@@ -527,6 +531,8 @@ async fn users_see_and_change_what_they_may() {
         (&bert, Rpc::Change, "/a/b/c", Code::PermissionDenied),
         (&bert, Rpc::Watch, "/a", Code::PermissionDenied),
         (&bert, Rpc::Watch, "/a/b", Code::Ok),
+        (&bert, Rpc::Timeline, "/a/x", Code::PermissionDenied),
+        (&bert, Rpc::Timeline, "/a/b/c", Code::Ok),
         (&bert, Rpc::History, "/a", Code::PermissionDenied),
         (&anna, Rpc::GetBlockLocations, "/a", Code::Ok),
         (&anna, Rpc::CreateNode, "/a/b", Code::Ok),

@@ -81,7 +81,7 @@ impl Sender<'_> {
         let inodes = HashMap::<String, u64>::from_iter(then.iter().map(|it| (it.name.clone(), it.inode)));
         let deleted = self
             .client
-            .deleted(self.root())
+            .deleted_names(self.root())
             .await?
             .into_iter()
             .filter(|it| it.until > after);

@@ -6,6 +6,7 @@
 //!
 //! - `thinning`: decides which short-lived versions are dropped early.
 //! - [`past`]: moves an entry to the history, and lists a directory at an earlier moment.
+//! - [`timeline`]: lists the versions of a path, through renames and deleted directories.
 //! - [`inode_names`]: tracks hard links, and follows open files across renames and deletions.
 //! - `imports`: records where an imported version or delete marker has come from.
 //! - `adoption`: marks the object versions in history that older formats wrote.
@@ -29,3 +30,4 @@ pub mod past;
 pub mod past_shares;
 pub mod read_versions;
 pub mod thinning;
+pub mod timeline;

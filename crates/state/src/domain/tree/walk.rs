@@ -40,14 +40,11 @@ use minfs_proto::path::{CleanPath, MAX_NAME_BYTES};
 use crate::domain::access::rights::{Demand, real_path};
 use crate::domain::command::{Refusal, Target};
 use crate::domain::formats::{WITH_RIGHTS_ON_THE_WAY, WITH_VERSIONS};
-use crate::domain::state::{Entry, EntryKind, ExpiryKey, Origin, Stamp};
+use crate::domain::state::{Entry, EntryKind, Origin, Stamp};
 use crate::domain::tables::{ReadTables, Tables};
 
 /// The maximum number of symbolic links that are followed in one path, as on Linux.
 const MAX_LINKS: usize = 40;
-
-/// The maximum number of history entries that are read to find the former name of a directory.
-const MAX_TRACED: usize = 10_000;
 
 /// Works like `?` for refusals: unwraps `Ok(value)`, or makes the calling function return `Ok(Err(refusal))`.
 macro_rules! allowed {
@@ -128,7 +125,55 @@ pub fn place_of<T: ReadTables>(
     at: Stamp,
     last_link: LastLink,
 ) -> Result<Result<Dentry, Missing>, T::Error> {
+    resolve(tables, demand, &mut Walk::new(target), at, last_link)
+}
+
+/// A name that a path resolution has looked up.
+#[derive(Clone, Debug)]
+pub(crate) struct Lookup {
+    pub(crate) directory: InodeId,
+    pub(crate) name: String,
+    /// How many of the path's last names were still to be resolved. `None` if names from a symbolic link were, too.
+    pub(crate) left: Option<usize>,
+}
+
+impl Lookup {
+    fn new(directory: InodeId, name: &str, left: &[Cow<'_, str>]) -> Self {
+        // The names from a link are owned, and are resolved before those of the path.
+        let is_of_path = left.last().is_none_or(|next| matches!(next, Cow::Borrowed(_)));
+        Lookup {
+            directory,
+            name: name.to_owned(),
+            left: is_of_path.then_some(left.len()),
+        }
+    }
+}
+
+/// The result of a path resolution, and the names that it depends on.
+pub(crate) type Trace = (Result<Dentry, Missing>, Vec<Lookup>);
+
+/// Resolves `target` like [`place_of`], and also returns the names on the way. It keeps a link at the end, and does not
+/// check whether the moment has expired.
+pub(crate) fn trace<T: ReadTables>(
+    tables: &T,
+    demand: Demand<'_>,
+    target: &Target,
+    at: Stamp,
+) -> Result<Trace, T::Error> {
     let mut walk = Walk::new(target);
+    walk.lookups = Some(Vec::new());
+    let found = resolve(tables, demand, &mut walk, at, LastLink::Keep)?;
+    Ok((found, walk.lookups.unwrap_or_default()))
+}
+
+fn resolve<T: ReadTables>(
+    tables: &T,
+    demand: Demand<'_>,
+    walk: &mut Walk<'_>,
+    at: Stamp,
+    last_link: LastLink,
+) -> Result<Result<Dentry, Missing>, T::Error> {
+    let target = walk.target;
     let found = walk.go(tables, demand, at, last_link)?;
     let demand = if walk.links > 0 {
         demand.behind_link()
@@ -159,6 +204,7 @@ pub fn place_of<T: ReadTables>(
         entry: Some(entry), ..
     }) = &found
         && entry.is_directory()
+        && walk.lookups.is_none()
     {
         allowed!(check_horizon(tables, entry.inode, at)?);
     }
@@ -167,7 +213,7 @@ pub fn place_of<T: ReadTables>(
 
 /// Checks that the history of a directory's children is still complete at `at`. When space is short, one directory's
 /// history can expire ahead of the rest.
-fn check_horizon<T: ReadTables>(
+pub(crate) fn check_horizon<T: ReadTables>(
     tables: &T,
     directory: InodeId,
     at: Stamp,
@@ -204,6 +250,8 @@ struct Walk<'t> {
     names: Vec<Cow<'t, str>>,
     /// The number of symbolic links that were followed.
     links: usize,
+    /// The names that were looked up, if this is a [`trace`].
+    lookups: Option<Vec<Lookup>>,
 }
 
 impl<'t> Walk<'t> {
@@ -217,6 +265,7 @@ impl<'t> Walk<'t> {
             way: Vec::new(),
             names,
             links: 0,
+            lookups: None,
         }
     }
 
@@ -271,7 +320,10 @@ impl<'t> Walk<'t> {
             {
                 return Ok(Err(Missing::Denied(demand.refusal(self.target))));
             }
-            allowed!(check_horizon(tables, directory, at)?);
+            match &mut self.lookups {
+                Some(lookups) => lookups.push(Lookup::new(directory, &name, &self.names)),
+                None => allowed!(check_horizon(tables, directory, at)?),
+            }
             match entry {
                 Some(Entry {
                     kind: EntryKind::Symlink { target: to },
@@ -356,53 +408,6 @@ fn place_of_directory<T: ReadTables>(tables: &T, inode: InodeId, at: Stamp) -> R
         // At the moment `at`, the directory may have had another name. So use the entry only if it has the right inode.
         entry: entry.filter(|entry| entry.inode == inode),
     })
-}
-
-/// Returns the entry that a directory had at `at`, even if it has been renamed since. The search follows the
-/// directory's entries backward: each one began at the stamp at which the previous one ended. Returns `None` if the
-/// directory was created after `at`, if an entry in the chain has expired, or if the caller may not read the former
-/// path.
-///
-/// Use this only for reads. Using it in a command would change that command's result, which is part of the format.
-///
-/// # Errors
-/// Fails if the tables cannot be read.
-pub fn entry_before_rename<T: ReadTables>(
-    tables: &T,
-    demand: Demand<'_>,
-    inode: InodeId,
-    at: Stamp,
-) -> Result<Option<Entry>, T::Error> {
-    let Some(record) = tables.directory(inode)? else {
-        return Ok(None);
-    };
-    let last = record.deleted.map_or(Stamp::PRESENT, Stamp::before);
-    let Some(last) = place_of_directory(tables, inode, last)?.entry else {
-        return Ok(None);
-    };
-    let ended_at = |until| ExpiryKey {
-        until,
-        ..ExpiryKey::default()
-    };
-    let mut position = ended_at(last.since);
-    for _ in 0..MAX_TRACED {
-        let next = tables.next_to_expire(&position)?;
-        let Some(key) = next.filter(|key| key.until == position.until && key.until > at) else {
-            break;
-        };
-        let past = tables.past_before(key.directory, &key.name, key.until)?;
-        position = match past.map(|past| past.entry).filter(|entry| entry.inode == inode) {
-            None => key,
-            Some(entry) if entry.since > at => ended_at(entry.since),
-            Some(entry) => {
-                let may_read = demand
-                    .to_read()
-                    .is_met(tables, key.directory, &key.name, Some(&entry))?;
-                return Ok((may_read && check_horizon(tables, inode, at)?.is_ok()).then_some(entry));
-            }
-        };
-    }
-    Ok(None)
 }
 
 /// Returns the parent of `directory` at the moment `at`, or `None` if that is unknown because the directory has moved

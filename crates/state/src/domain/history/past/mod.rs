@@ -23,8 +23,7 @@
 //! `docs` itself, and touches nothing below it. A snapshot is just a name for a stamp, which keeps the entries that
 //! were valid at that stamp from expiring.
 //!
-//! The cost is space: deleted data stays on disk until its entry expires. Also, the history is indexed by name only, so
-//! it cannot list the former names of a file.
+//! The cost is space: deleted data stays on disk until its entry expires.
 //!
 //! `namespace`, `finalize` and `restore` move entries to the history with the functions here, and `expiry` removes
 //! them.
