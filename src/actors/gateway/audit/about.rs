@@ -61,6 +61,7 @@ about! {
     v1::HistoryRequest: it => path_of(it.target.as_ref());
     v1::PlanErasureRequest: it => path_of(it.targets.first());
     v1::MeasureHistoryRequest: it => path_of(it.target.as_ref());
+    v1::TimelineRequest: it => path_of(it.target.as_ref());
     v1::ListSnapshotsRequest: _it => String::new();
     v1::WatchRequest: it => path_of(it.target.as_ref());
     admin::GetNodeStatusRequest: _it => String::new();

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use minfs_proto::ids::InodeId;
 
 use super::expiry::horizon_for;
-use super::renames::past_at;
+use super::lineage::past_at;
 use super::thinning::{is_save, thinning_of};
 use crate::domain::state::{PastEntry, Stamp};
 use crate::domain::tables::{ExpiryKey, ReadTables};

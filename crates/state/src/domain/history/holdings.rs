@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use minfs_proto::ids::{BlockId, InodeId};
 
 use super::expiry::can_expire_early;
-use super::renames::past_at;
+use super::lineage::past_at;
 use crate::domain::blocks::pieces::runs_of;
 use crate::domain::state::{Entry, PastEntry, Storage, UsedRun, WriteState};
 use crate::domain::tables::{ExpiryKey, ReadTables};

@@ -5,8 +5,9 @@
 //! upkeep expires it. Begin with [`past`], which explains the data model, and continue with `thinning` and [`expiry`].
 //!
 //! - `thinning`: drops versions of files that are saved very often, and [`busy_names`] chooses them.
-//! - `renames`: finds the name from which an entry was renamed.
+//! - `lineage`: finds the entries that came directly before an entry.
 //! - [`past`]: moves an entry to the history, and lists a directory at an earlier moment.
+//! - [`timeline`]: lists the versions of a path, through renames and deleted directories.
 //! - [`inode_names`]: tracks hard links, and follows open files across renames and deletions.
 //! - `imports`: records where an imported version or delete marker has come from.
 //! - `adoption`: marks the object versions in history that older formats wrote.
@@ -33,10 +34,11 @@ pub mod holdings;
 pub(super) mod imports;
 pub mod inode_names;
 pub mod kept_files;
+mod lineage;
 pub mod past;
 pub mod past_shares;
 pub mod read_versions;
-mod renames;
 pub mod retention;
 pub mod shedding;
 pub mod thinning;
+pub mod timeline;

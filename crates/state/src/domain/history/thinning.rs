@@ -19,8 +19,8 @@ use minfs_proto::ids::InodeId;
 use minfs_proto::objects::object_keys::ERASED;
 
 use super::expiry::{can_expire_early, each_entry};
+use super::lineage::{past_at, predecessor, renamed_from};
 use super::past::remove_past;
-use super::renames::{past_at, predecessor, renamed_from};
 use crate::domain::blocks::extents::stored_runs;
 use crate::domain::blocks::pieces::runs_of;
 use crate::domain::command::Applied;

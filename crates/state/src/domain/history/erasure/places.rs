@@ -1,7 +1,7 @@
 //! Finds every directory in which a path has ever had its last name.
 //!
-//! A point-in-time read cannot do that, because it sees only moments that are still readable. Versions of S3 objects
-//! outlive those moments, in directories that were deleted long ago.
+//! The timeline finds only entries to which the path has led at some moment. But a directory also has delete markers that
+//! never stood in the tree, and it brings versions of S3 objects along that are older than its own remaining history.
 
 use std::collections::BTreeMap;
 

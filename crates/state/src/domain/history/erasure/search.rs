@@ -4,18 +4,22 @@
 //! The search has a stack of tasks for each of its stages. It reads the paths, then everything below them, then their
 //! former names, and last, if necessary, the rest of the state.
 
+mod plan;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
 
+pub use self::plan::Step;
 use super::check_unlocked;
 use super::content::Content;
 use super::places::{entries_of, is_last_place, parents_of};
-use crate::domain::access::rights::{Access, real_path};
-use crate::domain::command::{ClientOp, Refusal, Target};
+use crate::domain::access::rights::{Access, Demand};
+use crate::domain::command::{Refusal, Target};
 use crate::domain::history::inode_names::Name;
-use crate::domain::history::renames::{past_at, predecessor, renamed_from};
+use crate::domain::history::lineage::{past_at, predecessor, renamed_from};
+use crate::domain::history::timeline::{Found, Span, Timeline};
 use crate::domain::state::{Entry, Right, Stamp};
 use crate::domain::tables::{ExpiryKey, ReadTables};
 use crate::domain::tree::object_lock::check_may_forget;
@@ -27,24 +31,12 @@ const SLICE: usize = 20_000;
 /// How many children of a directory are read at once.
 const PAGE: usize = 256;
 
-/// The maximum number of holders that are named for one path.
-const MAX_HOLDERS: usize = 20;
-
-/// A part of the plan for one path.
-#[derive(Debug, PartialEq)]
-pub enum Step {
-    /// An operation to carry out.
-    Operation(ClientOp),
-    /// A description of something that still holds content of the path after the operations.
-    Holder(String),
-    /// Why nothing of the path may be erased.
-    Refused(Refusal),
-}
-
 /// A place to read. The last field is the index of the path for which it is read.
 #[derive(Debug)]
 enum Task {
     Path(usize),
+    /// The rest of the timeline of a path.
+    Timeline(Box<Timeline>, usize),
     /// The children of an erased directory, from a name on.
     Children(InodeId, String, usize),
     /// The history of an erased directory, after a name and a stamp.
@@ -85,6 +77,13 @@ fn key_of((directory, name): Name<'_>, until: Stamp) -> ExpiryKey {
         directory,
         name: name.to_owned(),
     }
+}
+
+fn key_of_span<T: ReadTables>(tables: &T, span: &Span) -> Result<ExpiryKey, T::Error> {
+    let past = tables.next_past(span.directory, &span.name, span.entry.since)?;
+    let past = past.filter(|(name, past)| *name == span.name && past.entry.since == span.entry.since);
+    let until = past.map_or(Stamp::PRESENT, |(_, past)| past.until);
+    Ok(key_of((span.directory, &span.name), until))
 }
 
 impl Search {
@@ -155,6 +154,16 @@ impl Search {
                 if let Err(refusal) = self.read_path(tables, access, now_ms, path)? {
                     self.refusals.insert(path, refusal);
                 }
+            }
+            Task::Timeline(mut timeline, path) => {
+                let Some(found) = timeline.next(tables, Demand::UNCHECKED)? else {
+                    return Ok(());
+                };
+                // Whatever `minfs log` lists is either erased or named.
+                if let Found::Span(span) = found {
+                    self.add_holder(key_of_span(tables, &span)?, path);
+                }
+                self.tasks.push(Task::Timeline(timeline, path));
             }
             Task::Children(directory, from, path) => {
                 let mut children = tables.children(directory, &from, PAGE + 1)?;
@@ -234,6 +243,8 @@ impl Search {
     ) -> Result<Result<(), Refusal>, T::Error> {
         let target = self.targets[path].clone();
         let present = allowed!(self.check_path(tables, access, now_ms, &target)?);
+        let timeline = allowed!(Timeline::new(tables, Demand::UNCHECKED, &target, Stamp::PRESENT)?);
+        self.tasks.push(Task::Timeline(Box::new(timeline), path));
         if let Some(Dentry { directory, name, .. }) = &present {
             let entries = entries_of(tables, (*directory, name))?;
             if !entries.is_empty() {
@@ -339,12 +350,10 @@ impl Search {
             || self.names.contains(&(key.directory, key.name.clone()))
     }
 
+    /// Notes an entry that holds content of a path, unless it is erased, now or later in the search.
     fn add_holder(&mut self, key: ExpiryKey, path: usize) {
-        let holders = self.holders.entry(path).or_default();
-        let is_same_name = |last: &ExpiryKey| last.directory == key.directory && last.name == key.name;
-        let is_known = key.until != Stamp::PRESENT && holders.last().is_some_and(is_same_name);
-        if !is_known {
-            holders.push(key);
+        if !self.is_erased(&key) {
+            self.holders.entry(path).or_default().push(key);
         }
     }
 
@@ -388,48 +397,6 @@ impl Search {
         }
         Ok(next)
     }
-
-    fn plan<T: ReadTables>(&self, tables: &T, access: &Access) -> Result<Vec<(usize, Step)>, T::Error> {
-        let mut steps = Vec::new();
-        // The oldest entries go first, so that a repeated search still finds what an interrupted erasure has left.
-        for (key, &path) in &self.entries {
-            let mut target = Target::from(key.directory);
-            target.path = target.path.child(&key.name);
-            let until = key.until;
-            steps.push((path, Step::Operation(ClientOp::ErasePast { target, until })));
-        }
-        let mut found = BTreeSet::from_iter(self.entries.values().copied());
-        for &path in &self.whole {
-            let target = self.targets[path].clone();
-            let recursive = self.recursive;
-            steps.push((
-                path,
-                Step::Operation(ClientOp::DeleteForever { target, recursive }),
-            ));
-            found.insert(path);
-        }
-        for (&path, holders) in &self.holders {
-            let mut described = BTreeSet::new();
-            for key in holders.iter().filter(|key| !self.is_erased(key)) {
-                if described.len() < MAX_HOLDERS {
-                    described.insert(describe(tables, access, key)?);
-                }
-                found.insert(path);
-            }
-            steps.extend(described.into_iter().map(|holder| (path, Step::Holder(holder))));
-        }
-        for (path, target) in self
-            .targets
-            .iter()
-            .enumerate()
-            .filter(|(path, _)| !found.contains(path))
-        {
-            let not_found = || Refusal::not_found(format!("not found: {target}"));
-            let refusal = self.refusals.get(&path).cloned().unwrap_or_else(not_found);
-            steps.push((path, Step::Refused(refusal)));
-        }
-        Ok(steps)
-    }
 }
 
 /// Returns whether a snapshot outlives the history around it. The rename that leads to a former name in that snapshot
@@ -449,24 +416,4 @@ fn may_erase<T: ReadTables>(
     let demand = access.to(Right::Administer);
     Ok(demand.is_met(tables, key.directory, &key.name, None)?
         && check_unlocked(tables, now_ms, entry, &Target::from(key.directory))?.is_ok())
-}
-
-/// Describes a holder for the user, who may not be allowed to know its path.
-fn describe<T: ReadTables>(tables: &T, access: &Access, key: &ExpiryKey) -> Result<String, T::Error> {
-    if !access
-        .to(Right::Read)
-        .is_met(tables, key.directory, &key.name, None)?
-    {
-        return Ok("a path that you may not read".to_owned());
-    }
-    let Some(path) = real_path(tables, key.directory, &key.name)? else {
-        return Ok(format!(
-            "{} in a deleted directory that a snapshot keeps",
-            key.name
-        ));
-    };
-    if key.until == Stamp::PRESENT && is_in_tree(tables, key.directory)? {
-        return Ok(path);
-    }
-    Ok(format!("the history of {path}"))
 }

@@ -1,10 +1,8 @@
 //! Follows a file backward through the history: to the version that it replaced, and to the name from which it came.
 //! Thinning and erasures call this module.
-//!
-//! A rename ends the entry of the old name at the stamp at which the entry of the new name begins. The index for expiry
-//! is sorted by that stamp, so one seek finds the old name, in the history of every format.
 
 use super::inode_names::Name;
+use super::timeline::renames::{Source, source_of};
 use crate::domain::state::{Change, Entry, PastEntry, Stamp};
 use crate::domain::tables::{ExpiryKey, ReadTables};
 
@@ -22,26 +20,15 @@ pub(super) fn renamed_from<T: ReadTables>(
     entry: &Entry,
     at: Stamp,
 ) -> Result<Option<(ExpiryKey, PastEntry)>, T::Error> {
-    /// A rename ends at most two entries, and those of the file's hard links.
-    const MAX_ENDED: usize = 16;
-    let mut position = ExpiryKey {
-        until: at,
-        ..ExpiryKey::default()
+    let Some(Source { directory, name, .. }) = source_of(tables, place.0, place.1, entry, at)? else {
+        return Ok(None);
     };
-    for _ in 0..MAX_ENDED {
-        let Some(key) = tables.next_to_expire(&position)?.filter(|key| key.until == at) else {
-            break;
-        };
-        if (key.directory, key.name.as_str()) != place
-            && let Some(past) = past_at(tables, &key)?
-            && past.ended_by == Change::Renamed
-            && (past.entry.inode == entry.inode || at < entry.since && past.entry.is_file())
-        {
-            return Ok(Some((key, past)));
-        }
-        position = key;
-    }
-    Ok(None)
+    let key = ExpiryKey {
+        until: at,
+        directory,
+        name,
+    };
+    Ok(past_at(tables, &key)?.map(|past| (key, past)))
 }
 
 /// Returns the version that `entry` has directly replaced at `place`. What was deleted there, or renamed to another
