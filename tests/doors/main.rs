@@ -16,3 +16,4 @@ mod process;
 mod servers;
 #[path = "../support/mod.rs"]
 mod support;
+mod undo_model;

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use minfs_proto::cluster::clock::{STAMPS_PER_MS as PER_MS, corrected_stamp, uncorrected_ms};
+use minfs_proto::cluster::clock::{
+    CORRECTED_STAMPS_PER_MS as CORRECTED_PER_MS, STAMPS_PER_MS as PER_MS, corrected_stamp, uncorrected_ms,
+};
 use minfs_proto::limits::MAX_CLOCK_SKEW_MS;
 use minfs_proto::objects::object_keys::VERSION_MOMENTS;
 use minfs_proto::transport::metadata;
@@ -39,16 +41,26 @@ pub(crate) fn now_ms() -> i64 {
 /// Converts a stamp (the number of a change) to Unix milliseconds, applying the known corrections for server clocks
 /// that ran ahead.
 fn time_of(stamp: u64) -> i64 {
+    correction_of(stamp).map_or(uncorrected_ms(stamp), |correction| correction.time_of(stamp))
+}
+
+/// Returns the position of a stamp within its millisecond, and the number of stamps in that millisecond.
+fn position_of(stamp: u64) -> (u64, u64) {
+    match correction_of(stamp) {
+        Some(correction) => ((stamp - correction.first) % CORRECTED_PER_MS, CORRECTED_PER_MS),
+        None => (stamp % PER_MS, PER_MS),
+    }
+}
+
+fn correction_of(stamp: u64) -> Option<ClockCorrection> {
     let all = CORRECTIONS.read().unwrap_or_else(PoisonError::into_inner);
     // The client receives clock corrections only at the start of a call. A long call, such as a watch, may later
     // deliver stamps beyond the correction's known end (`last`), to which that correction still applies.
     let goes_on = |it: &ClockCorrection| {
         uncorrected_ms(it.last) > now_ms() && it.time_of(stamp) <= now_ms().saturating_add(MAX_CLOCK_SKEW_MS)
     };
-    match all.range(..=stamp).next_back() {
-        Some((_, correction)) if stamp <= correction.last || goes_on(correction) => correction.time_of(stamp),
-        Some(_) | None => uncorrected_ms(stamp),
-    }
+    let latest = all.range(..=stamp).next_back().map(|(_, correction)| *correction);
+    latest.filter(|correction| stamp <= correction.last || goes_on(correction))
 }
 
 impl Client {
@@ -132,6 +144,22 @@ impl Moment {
         time_of(self.version().unwrap_or(self.0))
     }
 
+    /// Returns the nanoseconds that name this moment exactly when they are added to [`Self::unix_ms`]: the number of its
+    /// change within that millisecond, or 0 for the end of the millisecond.
+    pub fn nanoseconds(self) -> u32 {
+        let (position, stamps) = position_of(self.version().unwrap_or(self.0));
+        ((position + 1) % stamps) as u32
+    }
+
+    /// Moves the end of a millisecond back to the change in it that has these [`Self::nanoseconds`].
+    pub fn with_nanoseconds(self, nanoseconds: u32) -> Self {
+        let (position, _) = position_of(self.0);
+        match nanoseconds.checked_sub(1) {
+            Some(wanted) => Moment(self.0 - position.saturating_sub(wanted.into())),
+            None => self,
+        }
+    }
+
     /// Returns the number that represents this moment in protocol messages.
     pub fn number(self) -> u64 {
         self.0
@@ -141,6 +169,18 @@ impl Moment {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nanoseconds_name_each_change_of_a_millisecond() {
+        for position in [0, 1, 999, 65_534, 65_535] {
+            let moment = Moment::of_change(1000 * PER_MS + position);
+            assert_eq!(
+                Moment::time(moment.unix_ms()).with_nanoseconds(moment.nanoseconds()),
+                moment
+            );
+        }
+        assert_eq!(Moment::time(1000).with_nanoseconds(456_789), Moment::time(1000));
+    }
 
     #[test]
     fn a_time_includes_all_changes_of_its_millisecond() {

@@ -1,8 +1,10 @@
 //! Finds the paths that a restore from the history would make publicly accessible through S3.
 
+use std::sync::Arc;
+
 use minfs_client::proto::objects::object_keys::RESTORING;
 use minfs_client::tree::{Action, Step, is_folder};
-use minfs_client::{Client, Kind, Moment};
+use minfs_client::{Client, Kind, Moment, Node};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::public::{Bucket, Public, place_of};
@@ -23,12 +25,40 @@ pub struct Exposure {
     /// A hash of the affected paths and their public access. It does not depend on the order of the paths.
     pub digest: u64,
     /// The path and bucket of the previous step, cached because parsing a policy is slow.
-    last: Option<(String, Bucket)>,
+    last: Option<(String, Arc<Bucket>)>,
+    /// The named files that have an ACL, each with its path, its bucket and its key.
+    by_acl: Vec<(String, Node, Arc<Bucket>, String)>,
 }
 
 impl Exposure {
+    /// Takes back the paths that only an ACL would make public, if a rename of a folder above them has ended that ACL.
+    /// The steps do not show such a rename, so call this after the last one.
+    pub async fn drop_ended_acls(&mut self, client: &Client) {
+        for (path, file, bucket, key) in std::mem::take(&mut self.by_acl) {
+            let mut above = path.as_str();
+            let mut renamed = None;
+            while renamed.is_none()
+                && let Some((parent, _)) = above.rsplit_once('/').filter(|(parent, _)| !parent.is_empty())
+            {
+                let last = client
+                    .lagging()
+                    .timeline(parent.into(), 1)
+                    .await
+                    .unwrap_or_default()
+                    .pop();
+                // A folder that is missing in a preview may come back as a copy, which was never renamed.
+                renamed = last.filter(|last| last.until == 0).map(|last| last.renamed);
+                above = parent;
+            }
+            let renamed = renamed.unwrap_or(0);
+            if !bucket.public(&key, Some(&Node { renamed, ..file })).is_any() {
+                self.named.retain(|(named, _)| *named != path);
+            }
+        }
+    }
+
     /// Adds `path` if the current settings of its bucket make it public. Does nothing if the user may not read those
-    /// settings. This is used for a restore that has no plan of steps, and for a copy.
+    /// settings. This is used for a copy.
     pub async fn add_present(&mut self, client: &Client, root: &str, path: &str, is_folder: bool) {
         if let Some((bucket, key)) = place_of(root, path, is_folder)
             // Mounts never queue a change of a bucket's settings, so this read need not wait for their queued changes.
@@ -62,7 +92,7 @@ impl Exposure {
                     .filter(|now| is_folder(now) && now.access != RESTORING)
                     .unwrap_or(pair.node())
             });
-            self.last = bucket.map(|bucket| (path.clone(), Bucket::new(&path, bucket.clone())));
+            self.last = bucket.map(|bucket| (path.clone(), Arc::new(Bucket::new(&path, bucket.clone()))));
         }
         let is_new = node.kind() == Kind::File || is_folder(node) && !step.pair.now().is_some_and(is_folder);
         let Some((_, bucket)) = self.last.as_ref().filter(|_| is_new) else {
@@ -77,6 +107,10 @@ impl Exposure {
         if public.is_any() && !step.and_above().any(is_named) {
             if self.named.len() < NAMED {
                 self.named.push((step.to.path.clone(), public));
+                if !is_folder(node) && Attributes::of(node).acl.is_some() {
+                    self.by_acl
+                        .push((step.to.path.clone(), node.clone(), bucket.clone(), key));
+                }
             } else {
                 self.others += 1;
             }

@@ -15,6 +15,7 @@ mod paths;
 mod shell;
 mod sync;
 mod transfer;
+mod undo;
 mod users;
 
 use std::fs;

@@ -135,8 +135,9 @@ async fn the_log_says_what_happened_when_and_by_whom() {
     );
     assert!(lines(&printed)[0].ends_with("127.0.0.1"), "{printed}");
     let (_, document) = scene.json(&["log", "/g"]).await;
-    assert_eq!(document["versions"].as_array().unwrap().len(), 1);
-    assert_eq!(document["versions"][0]["until"], Value::Null);
+    assert_eq!(document["versions"].as_array().unwrap().len(), 2);
+    assert_eq!(document["versions"][0]["former_path"], "/f");
+    assert_eq!(document["versions"][1]["until"], Value::Null);
     assert_eq!(scene.minfs(&["log", "/x"]).await.0, Exit::NotFound);
 }
 

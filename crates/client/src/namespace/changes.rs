@@ -8,8 +8,8 @@ use minfs_proto::path::CleanPath;
 use minfs_proto::v1::{
     Allocate, Allocated, AttributeChange, ChangeRequest, ChangeResponse, Compose, Copy, Create,
     CreateSnapshot, Delete, DeleteForever, DeleteSnapshot, FilePart, Finalize, Kind,
-    Operation as OperationMessage, OperationResult, Part, Put, Quota, Rename, Replace, Restore, Restored,
-    SetAttributes, SetReplicas, SetRules, Target, part,
+    Operation as OperationMessage, OperationResult, Part, Put, Quota, Rename, Replace, SetAttributes,
+    SetReplicas, SetRules, Target, part,
 };
 
 use crate::client::{Client, missing_content};
@@ -379,7 +379,7 @@ impl Client {
 
     /// Permanently deletes the entry at `target`, and erases it from the history and from all snapshots. This also
     /// works for an entry that is already deleted. Copies of the entry are not affected, nor are its versions in a deleted
-    /// directory that had the same path: [`former_directory`](crate::tree::former_directory) finds those.
+    /// directory that had the same path: [`Self::timeline`] lists those.
     ///
     /// # Errors
     /// Returns [`Error::NotFound`] if there is nothing to delete, [`Error::FailedPrecondition`] for a non-empty
@@ -388,36 +388,6 @@ impl Client {
         let target = Some(checked(target)?);
         let delete = DeleteForever { target, recursive };
         self.change(Operation::DeleteForever(delete)).await.map(drop)
-    }
-
-    /// Restores the entry that was most recently deleted at `from`, with everything that was below it. If a file exists
-    /// at `from`, restores the previous version of that file. The restored entry appears at `to`, or at its original
-    /// path if `to` is `None`.
-    ///
-    /// # Errors
-    /// Returns [`Error::NotFound`] if nothing was deleted at `from` or the entry has expired from the history, and
-    /// [`Error::AlreadyExists`] if the destination is taken.
-    ///
-    /// # Examples
-    ///
-    /// Undo a delete:
-    ///
-    /// ```no_run
-    /// # async fn example(client: minfs_client::Client) -> Result<(), Box<dyn std::error::Error>> {
-    /// client.delete("/reports/june.csv", false).await?;
-    /// client.restore("/reports/june.csv", None).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn restore(&self, from: impl Into<Target>, to: Option<Target>) -> Result<Restored> {
-        let restore = Restore {
-            from: Some(checked(from)?),
-            to: to.map(checked).transpose()?,
-        };
-        match self.change(Operation::Restore(restore)).await? {
-            Outcome::Restored(restored) => Ok(restored),
-            _ => Err(missing_content("Restore")),
-        }
     }
 
     /// Creates a snapshot of the file system as this client reads it: the present state, or the moment chosen with

@@ -1,5 +1,6 @@
 //! Copies and restores directory trees inside the cluster. No file content is transferred, because a copy shares the
 //! blocks of its source. The command line and the console use this module; begin with [`Plan`].
+//! [`Restore`] chooses the moment of a restore and runs its plans, and [`Changes`] finds what has changed below a folder.
 //!
 //! A tree can be too large to change in one atomic request. So a [`Plan`] walks the source at one fixed moment, and
 //! chooses an [`Action`] for each name. [`Plan::preview`] and [`Plan::apply`] make the same walk and the same
@@ -52,26 +53,27 @@
 //! # }
 //! ```
 
-mod former;
+mod changes;
 mod listing;
 mod readable;
-mod refill;
+mod restore;
 mod run;
-mod undo;
+mod selection;
 mod walk;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use minfs_proto::objects::object_keys::IMPLICIT;
-use minfs_proto::v1::{Copy, Delete, SetAttributes};
+use minfs_proto::v1::{Compose, Copy, Delete, FilePart, Part, Require, SetAttributes, part};
 
-pub use self::former::{former_directory, history};
+pub use self::changes::{Burst, Changes, Effect, Event, PAUSE_MS};
 pub use self::listing::{Listing, Next, Pair, Since, is_folder};
 use self::listing::{has_lost_object, own_attributes};
-pub use self::undo::{Undone, undo};
+pub use self::restore::{Alternative, Prepared, Restore, Spared};
+use self::selection::Selection;
 pub use self::walk::walk;
-use crate::{AttributeChange, Client, Error, Kind, Moment, Operation, Result, Target};
+use crate::{AttributeChange, Client, Error, Kind, Moment, Node, Operation, Result, Target};
 
 /// The name prefix of temporary snapshots, which keep the source moment readable while a plan runs.
 pub const TEMPORARY_SNAPSHOT: &str = "copying-";
@@ -211,6 +213,8 @@ pub struct Step {
     undeleted: Option<Moment>,
     /// Whether this is an ancestor of the restored tree. A missing ancestor is recreated without its other content.
     is_parent: bool,
+    /// Whether the entry is in a directory that came back whole in one step, so that the plan only reports it.
+    is_only_reported: bool,
 }
 
 impl Step {
@@ -265,11 +269,24 @@ pub struct Summary {
     pub with_other_access: Vec<String>,
     /// The path and the error of each failure.
     pub failed: Vec<(String, Error)>,
-    /// Whether the preview stopped early because it reached [`Plan::time_limit`].
+    /// Whether the preview stopped early because it reached [`Plan::time_limit`]. For a restore: whether a huge directory
+    /// came back in one step, and only a part of its entries was counted and reported.
     pub is_cut: bool,
 }
 
 impl Summary {
+    fn add(&mut self, other: Summary) {
+        self.created += other.created;
+        self.replaced += other.replaced;
+        self.deleted += other.deleted;
+        self.skipped += other.skipped;
+        self.stand_ins += other.stand_ins;
+        self.without_versions.extend(other.without_versions);
+        self.with_other_access.extend(other.with_other_access);
+        self.failed.extend(other.failed);
+        self.is_cut |= other.is_cut;
+    }
+
     /// Returns this summary if no entry has failed.
     ///
     /// # Errors
@@ -300,6 +317,7 @@ impl Summary {
 /// # Ok(())
 /// # }
 /// ```
+#[derive(Clone)]
 #[non_exhaustive]
 pub struct Plan<'a> {
     /// The moment at which the source is read. With [`Moment::PRESENT`], the plan uses the latest change at the time
@@ -319,11 +337,18 @@ pub struct Plan<'a> {
     from: TreePath,
     to: TreePath,
     mode: Mode,
+    /// Whether a restore goes to another path, where its entries are copies without the ACLs and settings of their sources.
+    is_copy: bool,
+    /// Whether the moment is the stamp of a change, and not a time that a wrong clock could falsify.
+    is_exact: bool,
+    /// Whether a restore leaves all existing entries as they are.
+    only_missing: bool,
+    selection: Option<Arc<Selection>>,
 }
 
 impl Plan<'_> {
     /// Creates a plan that makes `to` match `from`, read at the moment of the client `source`. Both paths must be
-    /// normalized, and for a restore they must be equal. No request is sent yet.
+    /// normalized. For a restore, `from` is the path that the entry had at that moment. No request is sent yet.
     pub fn new(source: &Client, from: &str, to: impl Into<TreePath>, mode: Mode) -> Self {
         Plan {
             at: source.moment(),
@@ -335,6 +360,10 @@ impl Plan<'_> {
             from: from.into(),
             to: to.into(),
             mode,
+            is_copy: false,
+            is_exact: false,
+            only_missing: false,
+            selection: None,
         }
     }
 
@@ -362,14 +391,28 @@ impl Plan<'_> {
         !matches!(self.mode, Mode::Copy { .. })
     }
 
+    /// Returns whether the entries come back as themselves, with their ACLs and settings.
+    fn brings_back(&self) -> bool {
+        self.restores() && !self.is_copy
+    }
+
+    /// Returns the path of the destination `to` as a key of the selection.
+    fn key<'t>(&self, to: &'t TreePath) -> &'t str {
+        let below = to.path.strip_prefix(self.to.path.trim_end_matches('/'));
+        below.filter(|below| *below != "/").unwrap_or_default()
+    }
+
     fn decide(&self, at: Moment, pair: &Pair, is_undeleted: bool) -> Action {
         let (deletes, stand_ins) = match self.mode {
             _ if is_undeleted => (true, true),
             Mode::Restore { deletes, stand_ins } => (deletes, stand_ins),
             Mode::Copy { .. } | Mode::Undelete => (false, false),
         };
+        let keeps_all = self.only_missing && !is_undeleted;
         match (pair, self.mode) {
             (Pair::Then(_), _) => Action::Create,
+            (Pair::Both(then, now), _) if keeps_all && is_folder(then) && !is_folder(now) => Action::Skip,
+            _ if keeps_all => Action::Keep,
             (Pair::Now(_), _) if deletes => Action::Delete,
             (Pair::Both(..), Mode::Copy { merges: true, .. }) => Action::Replace,
             (Pair::Now(_), _) | (_, Mode::Copy { .. }) => Action::Keep,
@@ -383,21 +426,31 @@ impl Plan<'_> {
         }
     }
 
+    /// Returns the operations that carry out `step`, with the condition that a selection sets. They must be sent atomically.
+    fn guarded_operations(&self, at: Moment, step: &Step) -> Vec<Operation> {
+        let selected = self
+            .selection
+            .as_ref()
+            .and_then(|it| it.0.get(self.key(&step.to)));
+        let guard = selected.and_then(|selected| unchanged(step, selected.version));
+        Vec::from_iter(guard.into_iter().chain(self.operations(at, step, true)))
+    }
+
     /// Returns the operations that carry out `step`. If there are two, a delete and a copy, they must be sent
     /// atomically: if a symbolic link were not deleted, the content would be written to its target.
     fn operations(&self, at: Moment, step: &Step, may_undelete: bool) -> Vec<Operation> {
         let target = Some(step.to.target.clone());
         let delete = Operation::Delete(Delete {
             target: target.clone(),
-            recursive: true,
+            recursive: self.selection.is_none() || step.changes_kind(),
         });
         let copy = Operation::Copy(Copy {
             from: Some(step.from.target.clone()),
             at: at.number(),
             to: target.clone(),
             replace: step.action == Action::Replace || matches!(self.mode, Mode::Copy { replaces: true, .. }),
-            restores: self.restores(),
-            undeletes: self.restores() && may_undelete && !step.is_parent,
+            restores: self.brings_back(),
+            undeletes: self.brings_back() && may_undelete && !step.is_parent,
         });
         match (step.action, &step.pair) {
             (Action::Keep | Action::Skip, _) => Vec::new(),
@@ -426,7 +479,57 @@ impl Plan<'_> {
                 let attributes = Some(change);
                 vec![Operation::SetAttributes(SetAttributes { target, attributes })]
             }
+            // With several selected names, the write through one would change the version that guards the others.
+            (_, Pair::Both(then, now))
+                if is_linked_file(then, now) && self.selection.as_ref().is_none_or(|it| it.0.len() == 1) =>
+            {
+                vec![write_back(step, then, now, at)]
+            }
             (Action::Create | Action::Replace, _) => vec![copy],
         }
     }
+}
+
+/// Returns the operation that fails unless the destination of `step` has this `version`, if that destination is a file.
+fn unchanged(step: &Step, version: u64) -> Option<Operation> {
+    let target = Some(step.to.target.clone());
+    let is_file = step.pair.now().is_some_and(|now| now.kind() == Kind::File);
+    is_file.then_some(Operation::Require(Require { target, version }))
+}
+
+/// Returns whether both entries are states of one file that has several names. A copy would restore only one of them.
+fn is_linked_file(then: &Node, now: &Node) -> bool {
+    then.inode == now.inode
+        && now.kind() == Kind::File
+        && now.special == 0
+        && now.links.is_some_and(|links| links > 1)
+}
+
+/// Returns the operation that writes the content and the attributes of `then` into the existing file `now`.
+fn write_back(step: &Step, then: &Node, now: &Node, at: Moment) -> Operation {
+    let content = FilePart {
+        file: Some(step.from.target.clone()),
+        at: at.number(),
+        ..FilePart::default()
+    };
+    let part = Some(part::Part::File(content));
+    let added = now
+        .extended
+        .keys()
+        .filter(|name| !then.extended.contains_key(*name));
+    Operation::Compose(Compose {
+        target: Some(step.to.target.clone()),
+        parts: Vec::from_iter((then.size > 0).then_some(Part { part })),
+        md5: then.md5.clone(),
+        crc32c: then.crc32c,
+        attributes: Some(AttributeChange {
+            mode: Some(then.mode),
+            uid: Some(then.uid),
+            gid: Some(then.gid),
+            mtime_ms: Some(then.mtime_ms),
+            set_extended: then.extended.clone(),
+            remove_extended: added.cloned().collect(),
+        }),
+        ..Compose::default()
+    })
 }

@@ -5,8 +5,8 @@
 use futures::TryStreamExt;
 use futures::future::{BoxFuture, ok};
 
-use crate::files::{Files, TransferError};
-use crate::{Error, Moment, Result, Target};
+use crate::files::{Files, TransferError, TransferOptions};
+use crate::{Client, Error, Moment, Result, Target};
 
 /// Reads the file that was at `from` at the moment `at`. Fails if it cannot be read although the present file at `to` can.
 pub(super) fn check_replacement(
@@ -36,4 +36,21 @@ async fn read_through(files: &Files, file: Target, at: Moment) -> std::result::R
         .stream(0..opened.node().size)
         .try_for_each(|_| ok(()))
         .await
+}
+
+/// Returns whether the file that was at `earlier` at the moment `at` can be read, and has the bytes of the file at `present`.
+pub(super) async fn are_equal(client: &Client, earlier: Target, at: Moment, present: Target) -> bool {
+    const PART: usize = 4 << 20;
+    let files = Files::new(client.clone(), TransferOptions::default());
+    let compared = async {
+        let then = files.with_client(client.at(at)).open_paged(earlier).await?;
+        let now = files.open_paged(present).await?;
+        for offset in (0..now.node().size).step_by(PART) {
+            if then.read_at(offset, PART).await? != now.read_at(offset, PART).await? {
+                return Ok(false);
+            }
+        }
+        Ok::<_, TransferError>(true)
+    };
+    compared.await.unwrap_or(false)
 }

@@ -1,12 +1,16 @@
 //! Executes or previews a [`Plan`], with many concurrent requests. `Plan::apply` and `Plan::preview` both call `run`.
 //!
 //! Each request changes many entries, and addresses them by the inode of their directory, so that the servers need not
-//! resolve full paths. `finish` contains the last steps of a real run, and `preview` the checks that a preview makes.
+//! resolve full paths. `parents` contains the first step of a restore, `finish` and `links` the last steps of a real run,
+//! and `preview` the checks that a preview makes.
 
 mod finish;
+mod links;
+mod parents;
 mod preview;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::StreamExt;
 use futures::channel::mpsc::{UnboundedSender, unbounded};
@@ -14,13 +18,13 @@ use futures::future::{BoxFuture, FutureExt, join, join_all, try_join};
 use futures::stream::FuturesUnordered;
 use minfs_proto::limits::MAX_CLOCK_SKEW_MS;
 use minfs_proto::objects::object_keys::{IMPLICIT, RESTORING, UPLOADS, VERSIONING};
-use minfs_proto::v1::{Change, ConfigureBucket, Copy, Delete, Require, Restored, SetAttributes};
+use minfs_proto::v1::{Change, ConfigureBucket, Copy, Delete, Require, Restored, SetAttributes, Version};
 use tokio::time::Instant;
 
 use super::readable::check_replacement;
-use super::undo::undelete_emptied;
 use super::{
     Action, Listing, Mode, Next, Pair, Plan, Step, Summary, TEMPORARY_SNAPSHOT, TreePath, is_folder,
+    unchanged,
 };
 use crate::files::{Files, TransferOptions};
 use crate::{
@@ -36,6 +40,8 @@ const READS: usize = 16;
 const TIMES: usize = 128;
 /// Listing pauses while at least this many changes are waiting to be sent.
 const MOST_WAITING: usize = 10 * MAX_OPERATIONS;
+/// For how long a restore lists the entries of a directory that has come back in one step, only to report them.
+const REPORTING: Duration = Duration::from_secs(3);
 
 /// A directory that already exists at the destination, with the listing of its remaining entries.
 struct Folder {
@@ -44,6 +50,8 @@ struct Folder {
     to: TreePath,
     /// Set if the directory was undeleted instead of copied. It is the moment whose state came back.
     undeleted: Option<Moment>,
+    /// Whether the directory is already as it was, so that its entries are only reported.
+    is_whole: bool,
     listing: Listing,
 }
 
@@ -80,6 +88,8 @@ struct Run<'p> {
     /// The files that were replaced by a directory, each with the version to put back if restoring that directory
     /// fails.
     displaced: Vec<(TreePath, Moment)>,
+    inodes: links::Inodes,
+    began: Instant,
     summary: Summary,
     /// Whether the copy or restore has stopped sending requests because the cluster is unavailable.
     is_stopped: bool,
@@ -115,7 +125,7 @@ async fn run_noting(plan: &Plan<'_>, is_preview: bool, noted: UnboundedSender<St
         Moment::PRESENT => present.present_moment(&plan.from.path).await?,
         at => at,
     });
-    let then = source.stat_link(&plan.from.path).await?;
+    let then = source.stat_link(plan.from.target.clone()).await?;
     let mut run = Run {
         plan,
         source,
@@ -129,6 +139,8 @@ async fn run_noting(plan: &Plan<'_>, is_preview: bool, noted: UnboundedSender<St
         times: Vec::new(),
         closed: Vec::new(),
         displaced: Vec::new(),
+        inodes: links::Inodes::default(),
+        began: Instant::now(),
         summary: Summary::default(),
         is_stopped: false,
     };
@@ -136,21 +148,26 @@ async fn run_noting(plan: &Plan<'_>, is_preview: bool, noted: UnboundedSender<St
     let mut now = None;
     if plan.restores() {
         now = run.present.find(plan.to.target.clone()).await?;
-        if now.is_some() {
+        if now.is_some() && !plan.is_exact {
             check_times(&run.present, &plan.from.path, plan.at).await?;
         }
+    }
+    if plan.brings_back() {
         above = run.parents().await?;
     }
     let pair = match now {
         Some(now) => Pair::Both(then, now),
         None => Pair::Then(then),
     };
-    let top = run.step(plan.from.clone(), plan.to.clone(), pair, above, None);
+    let Some(top) = run.selected_step(plan.from.clone(), plan.to.clone(), pair, above, None) else {
+        return Ok(run.summary);
+    };
     run.add(top).await;
     run.walk().await;
     match run.trial.take() {
         Some(operations) => run.try_out(operations).await,
         None => {
+            run.link_again().await;
             run.open_buckets().await;
             run.set_times().await;
             run.return_displaced().await;
@@ -197,57 +214,30 @@ impl Run<'_> {
             above,
             undeleted,
             is_parent: false,
+            is_only_reported: false,
         }
     }
 
-    /// Recreates the missing ancestor directories of the restored path. Returns the step for its direct parent.
-    async fn parents(&mut self) -> Result<Option<Arc<Step>>> {
-        let path = self.plan.to.path.as_str();
-        let mut above = None;
-        // Looking up the full path has already made mounts commit the changes that affect it. So these lookups need not
-        // wait for the mounts' other queued changes.
-        let source = self.source.lagging();
-        let present = self.present.lagging();
-        for path in path.match_indices('/').skip(1).map(|(end, _)| &path[..end]) {
-            let pair = match try_join(source.find(path), present.find(path)).await {
-                Err(Error::Denied(_)) => None,
-                found => found.map(|(then, now)| Pair::of(then, now))?,
-            };
-            let Some(pair) = pair else { continue };
-            let (action, is_changed) = match &pair {
-                Pair::Then(then) => (Action::Create, !is_folder(then)),
-                Pair::Now(_) => (Action::Keep, false),
-                Pair::Both(then, now) => (
-                    Action::Keep,
-                    (then.kind, &then.link_to) != (now.kind, &now.link_to),
-                ),
-            };
-            // If an ancestor has changed, for example into a link, the restored content could end up in another
-            // location, which may be public.
-            if is_changed {
-                let why = format!(
-                    "{path} is something else than it was: restore it first, or choose another place"
-                );
-                return Err(Error::FailedPrecondition(why));
-            }
-            let step = Step {
-                action,
-                is_parent: true,
-                ..self.step(path.into(), path.into(), pair, above, None)
-            };
-            if action == Action::Create {
-                if self.trial.is_none() {
-                    let operations = match undelete_emptied(&present, path, step.pair.node()).await {
-                        Some(undelete) => vec![undelete],
-                        None => self.plan.operations(self.source.moment(), &step, false),
-                    };
-                    self.present.change_all(operations).await?;
-                }
-                self.note(&step, false);
-            }
-            above = Some(Arc::new(step));
+    /// Returns the step for a name like [`Self::step`], or `None` if the plan's selection leaves the name out.
+    fn selected_step(
+        &self,
+        from: TreePath,
+        to: TreePath,
+        pair: Pair,
+        above: Option<Arc<Step>>,
+        undeleted: Option<Moment>,
+    ) -> Option<Step> {
+        let Some(selection) = &self.plan.selection else {
+            return Some(self.step(from, to, pair, above, undeleted));
+        };
+        let key = self.plan.key(&to);
+        let is_on_the_way = !selection.0.contains_key(key);
+        let pair = selection.pair_at(key, pair)?;
+        let mut step = self.step(from, to, pair, above, undeleted);
+        if is_on_the_way && step.pair.now().is_some() {
+            step.action = Action::Keep;
         }
-        Ok(above)
+        Some(step)
     }
 
     async fn walk(&mut self) {
@@ -295,7 +285,7 @@ impl Run<'_> {
             if running.is_empty() && self.waiting.is_empty() && self.summary.failed.is_empty() {
                 match self.later[0].pop() {
                     Some(step) => self.waiting.push(step),
-                    None => self.waiting.append(&mut self.later[1]),
+                    None => self.waiting = self.next_deletes(),
                 }
             }
             // Batch small directories together: send a partly filled request only when no running listing can add more
@@ -311,7 +301,7 @@ impl Run<'_> {
                 Some(deadline) => tokio::time::timeout_at(deadline, running.next()).await,
                 None => Ok(running.next().await),
             };
-            self.summary.is_cut = event.is_err();
+            self.summary.is_cut |= event.is_err();
             match event.ok().flatten() {
                 None => return,
                 Some(Event::Listed(folder, pairs)) => {
@@ -339,7 +329,25 @@ impl Run<'_> {
         }
     }
 
+    /// Returns the deletes that may be sent together. A plan with a selection deletes no directory before its content.
+    fn next_deletes(&mut self) -> Vec<Step> {
+        let deletes = &mut self.later[1];
+        if self.plan.selection.is_none() {
+            return std::mem::take(deletes);
+        }
+        let depth = |step: &Step| step.to.path.matches('/').count();
+        let deepest = deletes.iter().map(depth).max();
+        deletes
+            .extract_if(.., |step| Some(depth(step)) == deepest)
+            .collect()
+    }
+
     async fn listed(&mut self, folder: Folder, pairs: Vec<Pair>) {
+        if folder.is_whole && self.trial.is_none() && self.began.elapsed() > REPORTING {
+            self.summary.is_cut = true;
+            self.folders.retain(|folder| !folder.is_whole);
+            return;
+        }
         let has_more = pairs.len() == MAX_OPERATIONS;
         for pair in pairs {
             let node = pair.node();
@@ -347,16 +355,17 @@ impl Run<'_> {
             if node.name == UPLOADS && node.extended.contains_key(IMPLICIT) {
                 continue;
             }
-            let step = self.step(
-                folder.from.child(&node.name),
-                folder.to.child(&node.name),
-                pair,
-                Some(folder.step.clone()),
-                folder.undeleted,
-            );
-            if (self.plan.includes)(&step) {
-                self.add(step).await;
+            let from = folder.from.child(&node.name);
+            let to = folder.to.child(&node.name);
+            let step = self.selected_step(from, to, pair, Some(folder.step.clone()), folder.undeleted);
+            let Some(mut step) = step.filter(self.plan.includes) else {
+                continue;
+            };
+            if folder.is_whole {
+                step.action = Action::Keep;
+                step.is_only_reported = true;
             }
+            self.add(step).await;
         }
         self.folders.extend(has_more.then_some(folder));
     }
@@ -369,42 +378,57 @@ impl Run<'_> {
         } else {
             None
         };
+        if let (Pair::Now(now), Some(_)) = (&step.pair, &self.plan.selection)
+            && is_folder(now)
+        {
+            self.enter_added(&step, now.inode);
+        }
         match step.action {
             Action::Keep | Action::Skip => self.done(step, None),
             _ if self.trial.is_some() => self.done(step, restored.map(Outcome::Restored)),
-            Action::Delete if step.undeleted.is_none() => self.later[1].push(step),
+            Action::Delete if step.undeleted.is_none() || self.plan.selection.is_some() => {
+                self.later[1].push(step)
+            }
             _ if step.changes_kind() => self.later[0].push(step),
             _ if step.replaces_content() => self.unverified.push(step),
             Action::Create | Action::Replace | Action::Delete => self.waiting.push(step),
         }
     }
 
+    /// Queues the listing of a directory that did not exist at the plan's moment. A selection decides about each entry there.
+    fn enter_added(&mut self, step: &Step, inode: u64) {
+        let to = step.to.entered(inode);
+        let at = step
+            .undeleted
+            .filter(|_| self.trial.is_some())
+            .unwrap_or_default();
+        let now = (self.present.at(at), to.target.clone());
+        self.folders.push(Folder {
+            listing: Listing::new([None, Some(now)], "", MAX_OPERATIONS as u32),
+            from: step.from.clone(),
+            to,
+            undeleted: step.undeleted,
+            is_whole: false,
+            step: Arc::new(step.clone()),
+        });
+    }
+
     fn send(&mut self) -> BoxFuture<'static, Event> {
-        let mut steps = self
-            .waiting
-            .split_off(self.waiting.len().saturating_sub(MAX_OPERATIONS));
+        // A step with a condition takes two operations.
+        let most = if self.plan.selection.is_some() {
+            MAX_OPERATIONS / 2
+        } else {
+            MAX_OPERATIONS
+        };
+        let mut steps = self.waiting.split_off(self.waiting.len().saturating_sub(most));
         // Send deletes first. Removing unwanted entries that came back with an undeleted directory frees quota for the
         // other steps.
         steps.sort_by_key(|step| step.action != Action::Delete);
-        let operations = steps
+        let groups = steps
             .iter()
-            .flat_map(|step| self.plan.operations(self.source.moment(), step, true));
-        let operations = Vec::from_iter(operations);
-        let client = self.present.clone();
-        async move {
-            let results = if operations.len() == steps.len() {
-                client.change_each(operations).await
-            } else {
-                // This is a single step with two operations, a delete and a copy. Send them atomically, and report the
-                // result of the copy.
-                client
-                    .change_all(operations)
-                    .await
-                    .map(|mut all| Vec::from_iter(all.pop().map(Ok)))
-            };
-            Event::Changed(steps, results)
-        }
-        .boxed()
+            .map(|step| self.plan.guarded_operations(self.source.moment(), step));
+        let changed = change_groups(self.present.clone(), groups.collect());
+        changed.map(|results| Event::Changed(steps, results)).boxed()
     }
 
     async fn changed(&mut self, step: Step, result: Result<Outcome>) {
@@ -443,20 +467,23 @@ impl Run<'_> {
             _ => None,
         };
         self.note(&step, undeleted_at.is_some());
-        let is_whole = self.plan.mode == Mode::Undelete && undeleted_at == Some(self.source.moment());
+        let is_whole = step.is_only_reported || undeleted_at == Some(self.source.moment());
+        let is_finished = is_whole && self.plan.mode == Mode::Undelete;
         let Some(then) = step
             .pair
             .then()
-            .filter(|then| is_folder(then) && !is_whole && step.action != Action::Skip)
+            .filter(|then| is_folder(then) && !is_finished && step.action != Action::Skip)
         else {
             return;
         };
         let existing = match undeleted_at {
             Some(_) => Some(then.inode),
+            None if is_whole => Some(then.inode),
             None => step.pair.now().filter(|now| is_folder(now)).map(|now| now.inode),
         };
         let is_closed = matches!(outcome, Some(Outcome::Restored(Restored { complete: false, .. })));
-        if is_closed || self.plan.restores() && step.pair.now().is_some_and(|now| now.access == RESTORING) {
+        if is_closed || self.plan.brings_back() && step.pair.now().is_some_and(|now| now.access == RESTORING)
+        {
             let may_open = is_closed || matches!(self.plan.mode, Mode::Restore { deletes: true, .. });
             self.closed.push((
                 step.to.entered(existing.unwrap_or(then.inode)),
@@ -494,13 +521,14 @@ impl Run<'_> {
             .present
             .at(undeleted.filter(|_| self.trial.is_some()).unwrap_or_default());
         let new = existing
-            .filter(|_| self.plan.restores())
+            .filter(|_| self.plan.restores() && !is_whole)
             .map(|_| (now, to.target.clone()));
         self.folders.push(Folder {
             listing: Listing::new([Some(old), new], "", MAX_OPERATIONS as u32),
             from: step.from.entered(then.inode),
             to,
             undeleted,
+            is_whole,
             step: Arc::new(step),
         });
     }
@@ -508,8 +536,17 @@ impl Run<'_> {
     /// Adds a completed or previewed step to the summary, and passes it to the observer.
     fn note(&mut self, step: &Step, has_come_back: bool) {
         let at = self.source.moment();
+        if self.plan.restores() && self.trial.is_none() && !step.is_only_reported {
+            self.inodes.note(step);
+        }
         let summary = &mut self.summary;
-        let below = step.pair.now().map_or(0, |now| now.files);
+        // With a selection, each deleted entry is a step of its own.
+        let is_recursive = self.plan.selection.is_none() || step.changes_kind();
+        let below = step
+            .pair
+            .now()
+            .filter(|_| is_recursive)
+            .map_or(0, |now| now.files);
         match step.effect() {
             Action::Keep => {}
             Action::Create => summary.created += 1,
@@ -520,21 +557,21 @@ impl Run<'_> {
             Action::Delete => summary.deleted += 1 + below,
             Action::Skip => summary.skipped += 1,
         }
-        summary.stand_ins += u64::from(step.pair.then().is_some_and(|then| at.stand_in(then).is_some()));
+        let is_stand_in = step.pair.then().is_some_and(|then| at.stand_in(then).is_some());
+        summary.stand_ins +=
+            u64::from(is_stand_in && !(self.plan.only_missing && step.effect() == Action::Keep));
         if let Some(trial) = &mut self.trial
-            && (step.action != Action::Delete || step.undeleted.is_some())
+            && (step.action != Action::Delete || step.undeleted.is_some() && is_recursive)
             && trial.len() + 2 < MAX_OPERATIONS
         {
             let rank = u8::from(!has_come_back) + u8::from(!has_come_back && step.action != Action::Delete);
             let operations = self.plan.operations(at, step, has_come_back);
             trial.extend(operations.into_iter().map(|operation| (rank, operation)));
         }
-        let is_new = step
-            .pair
-            .then()
-            .is_some_and(|then| step.pair.now().is_none_or(|now| now.inode != then.inode));
-        if self.plan.restores()
-            && is_new
+        // A bucket that exists keeps its own versions.
+        let is_made = step.action == Action::Create || step.action == Action::Replace && step.changes_kind();
+        if self.plan.brings_back()
+            && is_made
             && !has_come_back
             && step.pair.node().extended.contains_key(VERSIONING)
         {
@@ -543,6 +580,42 @@ impl Run<'_> {
         // The receiver lives as long as the run.
         let _ = self.noted.unbounded_send(step.clone());
     }
+}
+
+/// Carries out each group of operations atomically, and returns the result of its last operation.
+async fn change_groups(client: Client, groups: Vec<Vec<Operation>>) -> Result<Vec<Result<Outcome>>> {
+    if groups.iter().all(|group| group.len() == 1) {
+        return client.change_each(groups.concat()).await;
+    }
+    let last_of = |outcomes: Vec<Outcome>| {
+        outcomes
+            .into_iter()
+            .last()
+            .unwrap_or(Outcome::Done(Default::default()))
+    };
+    // Refusals are rare, so try one request for all groups first.
+    match client.change_all(groups.concat()).await {
+        Ok(outcomes) => {
+            let mut outcomes = outcomes.into_iter();
+            let each = groups
+                .iter()
+                .map(|group| Ok(last_of(outcomes.by_ref().take(group.len()).collect())));
+            return Ok(each.collect());
+        }
+        Err(error @ (Error::Unavailable(_) | Error::OutcomeUnknown(_))) => return Err(error),
+        Err(error) if groups.len() == 1 => return Err(error),
+        Err(_) => {}
+    }
+    let mut results = Vec::with_capacity(groups.len());
+    for group in groups {
+        let result = client.change_all(group).await.map(last_of);
+        let is_stopped = matches!(result, Err(Error::Unavailable(_) | Error::OutcomeUnknown(_)));
+        results.push(result);
+        if is_stopped {
+            break;
+        }
+    }
+    Ok(results)
 }
 
 /// Reads the next entries of a directory, as many as fit into one change request.

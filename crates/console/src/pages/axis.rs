@@ -5,12 +5,11 @@
 //! a long pause still looks long.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use askama::Template;
-use minfs_client::proto::objects::object_keys::key_of;
-use minfs_client::proto::v1::{FoundObject, ListObjectsRequest, Snapshot};
-use minfs_client::tree::is_folder;
+use minfs_client::proto::v1::Snapshot;
+use minfs_client::tree::{Changes, Effect, PAUSE_MS};
 use minfs_client::{Client, Error, Moment};
 
 use crate::failure::Result;
@@ -25,9 +24,6 @@ const READING: Duration = Duration::from_millis(700);
 /// If a folder has more files and kept versions than this, its history is not read, because that would take longer than
 /// [`READING`].
 const MAX_FILES: u64 = 20_000;
-
-/// A pause of more than this many milliseconds ends a burst of changes.
-const PAUSE_MS: i64 = 2000;
 
 const MAX_BURSTS: usize = 100;
 const MAX_SNAPSHOTS: usize = 40;
@@ -109,8 +105,7 @@ pub(crate) async fn axis(visit: &Visit) -> Result<Response> {
     let now = Time::now().0;
     let mut stops = BTreeMap::<u64, Stop>::new();
     let bursts = bursts(changes.range(past.horizon + 1..));
-    // Changes of symbolic links do not appear on the slider. So add a stop directly before each destructive burst: only
-    // that moment is sure to contain all links.
+    // Users look for the moment directly before a destructive burst, so that is a stop, too.
     let begins = bursts
         .iter()
         .enumerate()
@@ -156,63 +151,26 @@ async fn changes(client: &Client, place: &PageLocation) -> Result<(BTreeMap<u64,
     if folder.is_ok_and(|folder| folder.files + folder.version_files > MAX_FILES) {
         return Ok((BTreeMap::new(), false));
     }
-    let key = key_of(place.path.as_str()).unwrap_or_default();
-    let mut request = ListObjectsRequest {
-        target: Some("/".into()),
-        prefix: if key.is_empty() { key } else { key + "/" },
-        versions: true,
-        limit: 1000,
-        ..ListObjectsRequest::default()
-    };
-    let mut changes = BTreeMap::new();
-    let mut newer = None;
-    let began = Instant::now();
-    loop {
-        let page = match client.list_objects(request.clone()).await {
-            // The listing fails if the user has rights only further below this folder, or if the path is too long for
-            // an object key.
-            Err(error) if error.is_user_mistake() => return Ok((changes, false)),
-            page => page?,
-        };
-        for version in page.found {
-            count(&mut changes, &version, newer.as_ref());
-            newer = Some(version);
-        }
-        request.after = page.next;
-        if request.after.is_none() || began.elapsed() > READING {
-            return Ok((
-                changes,
-                request.after.is_none() && (newer.is_some() || place.path.is_root()),
-            ));
-        }
-    }
-}
-
-/// Adds one version to the counts. The versions of a key arrive newest first. So each version first counts as added,
-/// and is corrected to changed when the next older version shows that it was a replacement.
-fn count(changes: &mut BTreeMap<u64, Counts>, version: &FoundObject, newer: Option<&FoundObject>) {
-    changes.entry(version.since).or_default()[0] += 1;
-    // This version stands in for earlier versions that were thinned out of the history, so it also counts as a change.
-    if let Some(node) = version
-        .node
-        .as_ref()
-        .filter(|node| node.version > version.since && !is_folder(node))
+    let changes = match tokio::time::timeout(READING, Changes::read(client, place.path.as_str(), None)).await
     {
-        changes.entry(node.version).or_default()[1] += 1;
-    }
-    if version.until != 0 {
-        let counts = changes.entry(version.until).or_default();
-        if newer.is_some_and(|newer| newer.key == version.key && newer.since == version.until) {
-            if version.node.as_ref().is_some_and(is_folder) {
-                // Do not count a new version of a folder, because every `minfs sync` sets the times of folders.
-                counts[0] -= 1;
-            } else {
-                *counts = [counts[0] - 1, counts[1] + 1, counts[2]];
-            }
-        } else {
-            counts[2] += 1;
+        Ok(Ok(changes)) => changes,
+        Ok(Err(error)) if !error.is_user_mistake() && !matches!(error, Error::Denied(_)) => {
+            return Err(error);
         }
+        Ok(Err(_)) | Err(_) => return Ok((BTreeMap::new(), false)),
+    };
+    let mut counts = BTreeMap::<u64, Counts>::new();
+    for event in changes.events() {
+        let kind = match event.effect {
+            Effect::Added => 0,
+            // Every `minfs sync` sets the times of folders.
+            Effect::Attributes if event.is_folder => continue,
+            Effect::Changed | Effect::Attributes => 1,
+            Effect::Deleted => 2,
+        };
+        counts.entry(event.at.number()).or_default()[kind] += 1;
     }
+    Ok((counts, true))
 }
 
 fn bursts<'a>(changes: impl Iterator<Item = (&'a u64, &'a Counts)>) -> Vec<Burst> {

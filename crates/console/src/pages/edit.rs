@@ -178,14 +178,14 @@ pub(crate) async fn delete(visit: &Visit) -> Result<Response> {
     if has_history(client).await? {
         // Find the exact stamp of the delete for the undo. Only the moment just before it is sure to contain everything
         // that was removed.
-        let versions = client.recent_history(first.as_str().into(), 4, move |versions| {
+        let versions = client.timeline_until(first.as_str().into(), move |versions| {
             versions
                 .iter()
                 .any(|version| (1..=earlier).contains(&version.until))
         });
         let mut versions = versions.await.unwrap_or_default().into_iter();
         let deleted =
-            versions.find(|version| version.until > earlier && version.ended_by() == Change::Deleted);
+            versions.rfind(|version| version.until > earlier && version.ended_by() == Change::Deleted);
         before = deleted.map(|version| Moment::of_change(version.until).before());
     }
     // Offer the undo for a bucket only if it would work. A user with write access may delete an empty bucket, but may

@@ -6,7 +6,7 @@ use askama::Template;
 use minfs_client::proto::path::CleanPath;
 use minfs_client::proto::v1::Change;
 use minfs_client::tree::Pair;
-use minfs_client::{Error, Kind, Moment, Node, Target, Version};
+use minfs_client::{Error, Kind, Moment, Node, Version};
 use similar::{ChangeTag, TextDiff};
 
 use super::content::Media;
@@ -80,8 +80,7 @@ pub(crate) async fn file(visit: &Visit, asked: &PageLocation, pair: &Pair) -> Re
         }
     };
     let (text, versions) = tokio::join!(text, history(visit, place));
-    let (present, versions) = versions?;
-    let mut events = events(&present, node, &versions);
+    let mut events = events(place, node, &versions?);
     let has_older = events.len() > VERSIONS;
     events.truncate(VERSIONS);
     // A read error does not fail the page, because the list of versions is needed most when the content is unreadable.
@@ -123,41 +122,20 @@ async fn read(visit: &Visit, place: &PageLocation, most: usize) -> Result<(bytes
     Ok((opened.read_at(0, most).await?, opened.node().clone()))
 }
 
-/// Returns the file's path in the present, which differs if a parent folder was renamed, and the file's newest
-/// versions.
-async fn history(visit: &Visit, place: &PageLocation) -> Result<(PageLocation, Vec<Version>)> {
-    let client = visit.client();
-    let folder = place.parent();
-    let mut directory = client.at(folder.at).stat(folder.path.as_str()).await?.inode;
-    let path = place.name().to_owned();
+/// Returns the newest versions of the file's timeline, oldest first.
+async fn history(visit: &Visit, place: &PageLocation) -> Result<Vec<Version>> {
     // Fetch one more version than the page lists, because describing a version requires the one before it.
-    let versions = client.recent_history(Target { directory, path }, 2 * VERSIONS as u32, |versions| {
-        versions.iter().filter(|version| !version.is_interim).count() > VERSIONS
-    });
-    let versions = match versions.await {
-        // The history of a file in a deleted folder cannot be queried.
-        Err(Error::NotFound(_) | Error::Denied(_)) => return Ok((place.present(), Vec::new())),
+    let versions = visit
+        .client()
+        .timeline_until(place.path.as_str().into(), |versions| {
+            versions.iter().filter(|version| !version.is_interim).count() > VERSIONS
+        });
+    let mut versions = match versions.await {
+        Err(Error::Denied(_)) => Vec::new(),
         versions => versions?,
     };
-    if !folder.is_past() {
-        return Ok((place.present(), versions));
-    }
-    // The folder may have been renamed since. Find its current path by following its inode up to the root.
-    let mut names = vec![place.name().to_owned()];
-    while directory != 0 {
-        let above = client
-            .stat(Target {
-                directory,
-                path: String::new(),
-            })
-            .await?;
-        directory = above.parent;
-        names.push(above.name);
-    }
-    names.reverse();
-    let path = CleanPath::parse(&format!("/{}", names.join("/")))?;
-    let at = Moment::PRESENT;
-    Ok((PageLocation { path, at }, versions))
+    versions.reverse();
+    Ok(versions)
 }
 
 /// Builds the rows of a file's history, newest first. The servers record who ended each version, and that user is the
@@ -174,13 +152,17 @@ fn events(place: &PageLocation, shown_node: &Node, versions: &[Version]) -> Vec<
             continue;
         }
         let began = interim.take().unwrap_or(node.version);
-        let last = place.at(version
-            .until
-            .checked_sub(1)
-            .map_or(Moment::PRESENT, Moment::of_version));
+        // A version under a former path is read there, and restored there.
+        let last = PageLocation {
+            path: CleanPath::parse(&version.path).unwrap_or_else(|_| place.path.clone()),
+            at: Moment::of_change(version.at),
+        };
+        let has_moved = before
+            .as_ref()
+            .is_some_and(|(before, _)| leads_to(before, version));
         let ended = before
             .as_ref()
-            .filter(|(before, _)| before.until <= node.version && !is_gone(before));
+            .filter(|(before, _)| before.until <= version.since && (has_moved || !is_gone(before)));
         let is_file = node.kind() == Kind::File;
         let has_same_content = |before: &Version| {
             before
@@ -190,6 +172,7 @@ fn events(place: &PageLocation, shown_node: &Node, versions: &[Version]) -> Vec<
         };
         let (what, who) = match ended.map(|(before, _)| (before, before.ended_by())) {
             None => ("Created", version.author.as_str()),
+            Some((before, _)) if has_moved => ("Moved here", before.caller.as_str()),
             Some((before, Change::Modified)) if before.until == began => {
                 ("Attributes changed", before.caller.as_str())
             }
@@ -199,20 +182,25 @@ fn events(place: &PageLocation, shown_node: &Node, versions: &[Version]) -> Vec<
             Some(_) => ("Changed", version.author.as_str()),
         };
         events.push(Event {
-            time: Time::of_change(node.version),
+            time: Time::of_change(node.version.max(version.since)),
             what,
             who: shown(who).into_owned(),
             size: if is_file { size(node.size) } else { String::new() },
             diff: before
                 .as_ref()
-                .filter(|(before, _)| {
-                    is_file && before.node.as_ref().is_some_and(|it| it.kind() == Kind::File)
+                .filter(|(before, from)| {
+                    is_file
+                        && from.path == last.path
+                        && before.node.as_ref().is_some_and(|it| it.kind() == Kind::File)
                 })
                 .map(|(_, from)| format!("{}&from={}", last.url("diff"), from.at.number())),
-            place: is_file.then(|| last.clone()),
-            is_shown: node.version == shown_node.version,
+            place: (is_file && !version.is_expired).then(|| last.clone()),
+            is_shown: node.version == shown_node.version && last.path == place.path,
         });
-        if version.until != 0 && (is_gone(version) || number + 1 == versions.len()) {
+        let goes_on = versions
+            .get(number + 1)
+            .is_some_and(|next| leads_to(version, next));
+        if version.until != 0 && !goes_on && (is_gone(version) || number + 1 == versions.len()) {
             events.push(Event {
                 time: Time::of_change(version.until),
                 what: if version.ended_by() == Change::Renamed {
@@ -231,6 +219,11 @@ fn events(place: &PageLocation, shown_node: &Node, versions: &[Version]) -> Vec<
     }
     events.reverse();
     events
+}
+
+/// Returns whether a rename has turned `version` into `next`.
+fn leads_to(version: &Version, next: &Version) -> bool {
+    version.is_former && version.ended_by() == Change::Renamed && version.until == next.since
 }
 
 fn is_gone(version: &Version) -> bool {

@@ -132,9 +132,10 @@ impl Fs {
                     return self.link_to(place, time);
                 }
                 let time = time
-                    .map(|time| time.timestamp_millis())
-                    .filter(|time| *time <= now_ms);
-                Moment::corrected(time.ok_or(Errno::ENOENT)?, &history)
+                    .filter(|time| time.timestamp_millis() <= now_ms)
+                    .ok_or(Errno::ENOENT)?;
+                Moment::corrected(time.timestamp_millis(), &history)
+                    .with_nanoseconds(time.timestamp_subsec_nanos() % 1_000_000)
             }
         };
         let (target, node) = self.directory_at(directory, place.parent, moment).await?;

@@ -177,6 +177,8 @@ pub const WITH_SKIPPED_BLOCKS: u32 = 16;
 pub const WITH_BLOCK_CHECKSUMS: u32 = 17;
 /// An entry records the user who last created, wrote or renamed it.
 pub const WITH_AUTHORS: u32 = 17;
+/// An entry also records its author if the caller needed no credentials, and has only given a name.
+pub const WITH_NAMED_AUTHORS: u32 = 18;
 /// Neither an empty version of a file nor the synced part of a save thins out the content before it, and the history
 /// records that a mount has removed a directory.
 pub const WITH_UNDO_OF_STEPS: u32 = 17;

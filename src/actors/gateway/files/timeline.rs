@@ -9,6 +9,7 @@ use minfs_state::domain::command::{Refusal, Target};
 use minfs_state::domain::history::timeline::children::Children;
 use minfs_state::domain::history::timeline::{Found, Span, Timeline};
 use minfs_state::domain::state::{Change, Stamp};
+use minfs_state::domain::tree::buckets::arrival;
 use minfs_state::encoding::{moment_from_proto, moment_to_proto, target_from_proto};
 use minfs_state::storage::tables::StateView;
 use prost::Message;
@@ -158,6 +159,7 @@ fn version(
         since: span.since.0,
         at: moment_to_proto(at),
         directory: span.directory.0,
+        is_expired: span.entry.size > 0 && span.entry.is_file() && span.entry.pieces().is_empty(),
         ..v1::Version::default()
     };
     if let Some(end) = &span.end {
@@ -174,6 +176,9 @@ fn version(
             version.is_interim = end.is_interim;
             version.by_rmdir = end.role.by_rmdir;
             version.by_restore = end.role.by_restore;
+        }
+        if span.entry.is_directory() {
+            version.renamed = arrival(view, span.entry.inode)?.renamed.0;
         }
         if let Some(source) = span.source {
             version.renamed_by = Some(source.end.caller);

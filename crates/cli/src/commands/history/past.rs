@@ -1,18 +1,25 @@
 //! `minfs log` shows the history of a path, and `minfs snapshot` manages snapshots.
 
+use std::cmp::Reverse;
+use std::collections::{HashMap, HashSet};
+
 use clap::{Args, Subcommand};
 use minfs_client::proto::v1::Change;
+use minfs_client::tree::{Burst, Changes, is_folder};
 use minfs_client::{Client, Kind, Moment, Version};
 use minfs_daemon::settings::times::is_never_a_name;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::shared::arguments::moment::At;
 use crate::shared::arguments::paths::clean;
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::listing::ListingRow;
-use crate::shared::terminal::output::{Output, print_error, printable, time};
+use crate::shared::terminal::output::{Output, Style, print_error, printable, time};
 
 /// Show the history of a path: when it changed, how, and who did it
+///
+/// For a file, the command lists its versions, also those from before it or a folder above it was renamed. For a
+/// directory, it also lists the bursts of changes below it, each with the moment just before the burst.
 #[derive(Debug, Args)]
 pub(crate) struct Log {
     /// Absolute path; it need not exist any more
@@ -36,79 +43,149 @@ struct Event {
     /// The size of the entry after the event. If the event removed the entry, this is its last size.
     size: u64,
     kind: Kind,
+    /// The former path, and whether the content has expired.
+    remark: String,
 }
 
 /// Converts the versions of a path into events, newest first. The end of each version is an event. A version that does
 /// not directly follow another one also gets a "new" event.
 fn events(versions: &[Version]) -> Vec<Event> {
     let mut events = Vec::new();
-    let mut ended = 0;
-    for (number, version) in versions.iter().enumerate() {
-        let node = version.node.clone().unwrap_or_default();
-        let event = |at, what, caller: &str, size, kind| Event {
-            at: Moment::of_change(at),
-            what,
-            caller: caller.to_owned(),
-            size,
-            kind,
+    let begun: HashMap<_, _> = versions.iter().map(|version| (version.since, version)).collect();
+    let ends: HashSet<_> = versions.iter().map(|version| version.until).collect();
+    for version in versions {
+        let event = |at, what, caller: &str, shown: &Version| {
+            let node = shown.node.clone().unwrap_or_default();
+            let mut remarks = Vec::new();
+            remarks.extend(
+                version
+                    .is_former
+                    .then(|| format!("under a former path: {}", version.path)),
+            );
+            remarks.extend(shown.is_expired.then(|| "the content has expired".to_owned()));
+            Event {
+                at: Moment::of_change(at),
+                what,
+                caller: caller.to_owned(),
+                size: node.size,
+                kind: node.kind(),
+                remark: remarks.join("; "),
+            }
         };
-        if node.version != ended {
-            events.push(event(
-                node.version,
-                "new",
-                &version.author,
-                node.size,
-                node.kind(),
-            ));
+        if !ends.contains(&version.since) {
+            events.push(event(version.since, "new", &version.author, version));
         }
-        ended = version.until;
-        if ended != 0 {
-            let next = versions.get(number + 1).and_then(|next| next.node.clone());
-            let after = next.filter(|next| next.version == ended).unwrap_or(node);
+        // A stand-in was written later than the change that ended its predecessor.
+        if let Some(node) = version.node.as_ref().filter(|node| node.version > version.since) {
+            events.push(event(node.version, "replaced", &version.author, version));
+        }
+        if version.until != 0 {
+            let after = begun.get(&version.until).copied().unwrap_or(version);
             let what = change_name(version.ended_by());
-            events.push(event(ended, what, &version.caller, after.size, after.kind()));
+            events.push(event(version.until, what, &version.caller, after));
         }
     }
-    events.reverse();
+    events.sort_by_key(|event| Reverse(event.at.number()));
     events
+}
+
+fn version_document(version: &Version, path: &str, style: Style) -> Option<Value> {
+    let node = version.node.clone()?;
+    let since = Moment::of_change(node.version.max(version.since));
+    let mut document = json!(ListingRow::new(path.to_owned(), node, Moment::PRESENT));
+    document["since"] = json!(time(since.unix_ms()));
+    document["author"] = json!(version.author);
+    if version.until != 0 {
+        document["until"] = json!(time(Moment::of_change(version.until).unix_ms()));
+        document["at"] = json!(style.moment(Moment::of_change(version.at)));
+        document["ended_by"] = json!(change_name(version.ended_by()));
+        document["caller"] = json!(version.caller);
+    }
+    if version.is_former {
+        document["former_path"] = json!(version.path);
+    }
+    if version.is_expired {
+        document["expired"] = json!(true);
+    }
+    Some(document)
+}
+
+fn burst_document(burst: &Burst, style: Style) -> Value {
+    json!({
+        "before": style.moment(burst.first.before()), "until": style.moment(burst.last), "user": burst.user,
+        "written": burst.written, "deleted": burst.deleted, "others": burst.others,
+    })
+}
+
+/// Describes what a burst did, such as "3 written, 1 deleted".
+pub(super) fn counts(burst: &Burst) -> String {
+    if burst.written + burst.deleted == 0 {
+        return format!("{} folders or attributes", burst.others);
+    }
+    format!("{} written, {} deleted", burst.written, burst.deleted)
 }
 
 impl Log {
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
-        let versions = minfs_client::tree::history(client, &clean(&self.path)?).await?;
+        let path = clean(&self.path)?;
+        let versions = client.history(&path).await?;
+        let style = out.style();
+        let own = versions
+            .iter()
+            .rfind(|version| !version.is_former)
+            .or(versions.last());
+        let mut bursts = None;
+        if own.and_then(|last| last.node.as_ref()).is_some_and(is_folder) {
+            bursts = Some(Changes::read(client, &path, None).await?.bursts());
+        }
         if out.json() {
-            let versions = versions.into_iter().filter_map(|version| {
-                let until = version.until;
-                let ended_by = version.ended_by();
-                let node = version.node?;
-                let since = Moment::of_change(node.version);
-                let mut document = json!(ListingRow::new(self.path.clone(), node, Moment::PRESENT));
-                document["since"] = json!(time(since.unix_ms()));
-                document["author"] = json!(version.author);
-                if until != 0 {
-                    document["until"] = json!(time(Moment::of_change(until).unix_ms()));
-                    document["ended_by"] = json!(change_name(ended_by));
-                    document["caller"] = json!(version.caller);
-                }
-                Some(document)
-            });
-            let versions: Vec<_> = versions.collect();
-            out.document(&json!({"path": self.path, "versions": versions}));
+            let versions = versions
+                .iter()
+                .filter_map(|version| version_document(version, &self.path, style));
+            let mut document = json!({"path": self.path, "versions": Vec::from_iter(versions)});
+            if let Some(bursts) = bursts {
+                document["bursts"] = bursts.iter().map(|burst| burst_document(burst, style)).collect();
+            }
+            out.document(&document);
             return Ok(Exit::Ok);
         }
-        let rows: Vec<[String; 4]> = events(&versions)
-            .into_iter()
-            .map(|event| {
-                let size = match event.kind {
-                    Kind::Directory => "directory".to_owned(),
-                    Kind::Symlink => "symlink".to_owned(),
-                    Kind::File => format!("{} bytes", event.size),
-                };
-                let at = out.style().time(event.at.unix_ms());
-                [at, event.what.to_owned(), size, printable(&event.caller)]
-            })
-            .collect();
-        out.table(&rows);
+        if let Some(bursts) = bursts.filter(|bursts| !bursts.is_empty()) {
+            let rows = bursts.iter().map(|burst| {
+                let lasted = (burst.last.unix_ms() - burst.first.unix_ms()).max(0) / 1000;
+                let before = style.moment(burst.first.before());
+                [
+                    before,
+                    printable(&burst.user),
+                    counts(burst),
+                    format!("in the next {} s", lasted + 1),
+                ]
+            });
+            out.table(&Vec::from_iter(rows));
+            out.line("\nthe directory itself:");
+        }
+        let events = events(&versions);
+        let rows = events.iter().enumerate().map(|(index, event)| {
+            let size = match event.kind {
+                Kind::Directory => "directory".to_owned(),
+                Kind::Symlink => "symlink".to_owned(),
+                Kind::File => format!("{} bytes", event.size),
+            };
+            // A plain time means the end of its millisecond, which would include a later event in it.
+            let is_shared = events[..index]
+                .last()
+                .is_some_and(|later| later.at.unix_ms() == event.at.unix_ms());
+            let at = if is_shared {
+                style.moment(event.at)
+            } else {
+                style.time(event.at.unix_ms())
+            };
+            let mut who = event.caller.clone();
+            if !event.remark.is_empty() {
+                who = format!("{who} ({})", event.remark);
+            }
+            [at, event.what.to_owned(), size, printable(who.trim_start())]
+        });
+        out.table(&Vec::from_iter(rows));
         Ok(Exit::Ok)
     }
 }

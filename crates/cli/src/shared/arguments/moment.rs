@@ -67,7 +67,8 @@ async fn find(client: &Client, typed: &str) -> Result<Moment, Failure> {
         let message = format!("{typed} is in the future: {}", time.to_rfc3339());
         return Err(Failure::Usage(message));
     }
-    let moment = Moment::corrected(time.timestamp_millis(), &history);
+    let moment = Moment::corrected(time.timestamp_millis(), &history)
+        .with_nanoseconds(time.timestamp_subsec_nanos() % 1_000_000);
     // Look up the root to get a clear error for a time before the cluster existed. For any other path, the servers
     // would answer only "not found".
     match client.at(moment).stat("/").await {

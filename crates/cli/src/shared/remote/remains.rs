@@ -5,7 +5,6 @@
 use std::collections::HashMap;
 
 use minfs_client::proto::v1::Snapshot;
-use minfs_client::tree::former_directory;
 use minfs_client::{Client, Error, Moment, Node};
 
 use super::real_path::RealPaths;
@@ -77,4 +76,19 @@ fn visible<T>(answer: Result<T, Error>) -> Result<Option<T>, Error> {
         Err(Error::NotFound(_) | Error::Denied(_) | Error::FailedPrecondition(_)) => Ok(None),
         answer => answer.map(Some),
     }
+}
+
+/// Returns the topmost directory above `path` that was another directory when the path had one of its versions.
+async fn former_directory<'a>(client: &Client, path: &'a str) -> Result<Option<&'a str>, Error> {
+    let versions = visible(client.timeline(path.into(), 0).await)?.unwrap_or_default();
+    for version in versions.iter().filter(|it| !it.is_former && !it.is_hidden) {
+        let then = client.at(Moment::of_change(version.at));
+        for top in path.match_indices('/').skip(1).map(|(end, _)| &path[..end]) {
+            let inode = |node: Option<Node>| node.map(|node| node.inode);
+            if inode(visible(then.stat_link(top).await)?) != inode(visible(client.stat_link(top).await)?) {
+                return Ok(Some(top));
+            }
+        }
+    }
+    Ok(None)
 }

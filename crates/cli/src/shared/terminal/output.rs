@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use chrono::{DateTime, Local, SecondsFormat};
 use clap::{ArgAction, Args};
 use minfs_client::proto::v1::Special;
-use minfs_client::{Kind, Node, Quota};
+use minfs_client::{Kind, Moment, Node, Quota};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -45,6 +45,15 @@ impl Style {
                 .to_rfc3339_opts(SecondsFormat::Millis, true),
             None => time(unix_ms),
         }
+    }
+
+    /// Formats a moment so that `--at` reads exactly that moment, also between two changes of one millisecond.
+    pub(crate) fn moment(self, moment: Moment) -> String {
+        let mut text = self.time(moment.unix_ms());
+        if let Some(dot) = text.rfind('.').filter(|_| moment.nanoseconds() > 0) {
+            text.insert_str(dot + ".000".len(), &format!("{:06}", moment.nanoseconds()));
+        }
+        text
     }
 }
 

@@ -10,22 +10,11 @@ impl Run<'_> {
             .above
             .as_ref()
             .is_none_or(|above| above.effect() != Action::Create);
-        let asks = self.plan.restores() && self.plan.tries && step.action == Action::Create && has_place;
+        let asks = self.plan.brings_back() && self.plan.tries && step.action == Action::Create && has_place;
         let then = step.pair.then().filter(|then| asks && is_folder(then))?;
-        let inode = then.inode;
-        let history = self
-            .present
-            .recent_history(step.to.target.clone(), 4, move |versions| {
-                versions
-                    .iter()
-                    .any(|it| it.node.as_ref().is_some_and(|node| node.inode == inode))
-            });
-        let found = try_join(history, self.present.snapshots());
-        let (mut versions, past) = found.await.ok()?;
-        versions.retain(|it| it.node.as_ref().is_some_and(|node| node.inode == then.inode));
-        let last = versions
-            .pop()
-            .filter(|last| last.ended_by() == Change::Deleted && last.until > past.horizon)?;
+        let past = self.present.snapshots().await.ok()?;
+        let last = self.last_version(step).await;
+        let last = last.filter(|last| last.ended_by() == Change::Deleted && last.until > past.horizon)?;
         let at = last.until - 1;
         let access = last.node?.access;
         let is_of_moment = at == self.source.moment().number();

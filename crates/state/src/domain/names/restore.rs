@@ -4,6 +4,9 @@
 //! deletion moved only the top directory's entry to the history, and all entries below it are still stored under the
 //! inodes of their directories. A restore has two steps.
 //!
+//! Only the operation `Restore` of older clients and logs needs the first step. Current clients choose a moment from the
+//! timeline, and send `Copy`.
+//!
 //! First, `find_lost` searches the history for the entry that most recently disappeared from the path. The ancestors
 //! may have been deleted and created again, too. So for each component of the path it tries every directory that had
 //! this name, newest first.

@@ -40,11 +40,13 @@ use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
 
 use super::thinning::unseen_before;
-use crate::domain::access::rights::{Access, Demand};
+use crate::domain::access::rights::{ADMIN, Access, Demand};
 use crate::domain::blocks::pieces::{add_references, remove_references};
 use crate::domain::blocks::replicas::discard_open_writes;
 use crate::domain::command::{Refusal, Target};
-use crate::domain::formats::{WITH_AUTHORS, WITH_CREATION_TIMES, WITH_UNDO_OF_STEPS, WITH_VERSIONS};
+use crate::domain::formats::{
+    WITH_AUTHORS, WITH_CREATION_TIMES, WITH_NAMED_AUTHORS, WITH_UNDO_OF_STEPS, WITH_VERSIONS,
+};
 use crate::domain::state::{
     Attributes, Change, Directory, Entry, EntryKind, PastEntry, Right, Role, SessionId, Stamp, Time,
 };
@@ -108,7 +110,11 @@ impl<'c> ChangeContext<'c> {
     /// Returns the [`Attributes::author`] for the entries that this change creates, writes or renames. The built-in
     /// administrator is not recorded, so that a site with one user needs no space for authors.
     pub(crate) fn author(self) -> String {
-        let user = self.access.added_user().filter(|_| self.format >= WITH_AUTHORS);
+        let mut user = self.access.added_user().filter(|_| self.format >= WITH_AUTHORS);
+        if self.format >= WITH_NAMED_AUTHORS && self.access.to_see().is_unlimited() {
+            let named = self.caller.rsplit_once('@').map(|(name, _address)| name);
+            user = named.filter(|name| *name != ADMIN);
+        }
         user.unwrap_or_default().to_owned()
     }
 
