@@ -135,7 +135,13 @@ class Command(Door):
 
     def delete(self, path):
         self.run("rm", "-r", path)
-        return lambda: self.run("restore", path)
+
+        def undo():
+            last = [it for it in self.json("log", path)["versions"] if "former_path" not in it][-1]
+            # By default, a folder without files comes back with those that were deleted earlier.
+            self.run("restore", *["--at", last["at"]] * (last["type"] == "directory"), path)
+
+        return undo
 
     def chmod(self, path, mode):
         self.run("chmod", f"{mode:05o}", path)

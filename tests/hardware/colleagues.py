@@ -198,8 +198,8 @@ def test_undo_brings_back_the_previous_content():
         anna("mkdir projects/held; echo back | minfs -q put - /projects/held/f")
         assert anna("cd projects/held; rm -r ../held; minfs -q restore /projects/held; ls ~/projects/held; cat ~/projects/held/f") == "f\nback\n"
         assert "content is unchanged" in anna("echo only | minfs -q put - /projects/only; chmod 600 projects/only; minfs restore /projects/only")
-        assert "former path" in anna("mv projects/only projects/renamed; minfs restore /projects/renamed", 3)
-        assert "--in-place" in anna("minfs restore /projects", 3)
+        assert "former path" in anna("mv projects/only projects/renamed; minfs log /projects/renamed")
+        assert "--in-place" in anna("minfs restore /projects", 4)
 
 
 def test_a_laptop_leaves_and_returns():

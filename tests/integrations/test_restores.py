@@ -149,15 +149,30 @@ class Restores(unittest.TestCase):
         self.assertTrue(is_public("files"))
         self.assertEqual(s3.get_bucket_versioning(Bucket="files").get("Status"), "Enabled")
 
-        # Without --at, the bucket itself comes back at the other path.
+        # A copy leaves the deleted bucket in the history, with its settings and its versions.
         block = {"BlockPublicPolicy": True}
         s3.put_public_access_block(Bucket="files", PublicAccessBlockConfiguration=block)
         versions = {s3.put_object(Bucket="files", Key="a", Body=body)["VersionId"] for body in (b"1", b"2")}
         site.minfs("rm", "-r", "/files")
-        self.assertIn(b"no copy", site.attempt("restore", "--to", "/rescued", "/files").stderr)
-        self.assertFalse(is_public("rescued"))
-        self.assertTrue(s3.get_public_access_block(Bucket="rescued")["PublicAccessBlockConfiguration"]["BlockPublicPolicy"])
-        self.assertLessEqual(versions, {it["VersionId"] for it in s3.list_object_versions(Bucket="rescued")["Versions"]})
+        site.minfs("restore", "--to", "/copy", "/files")
+        self.assertFalse(is_public("copy"))
+        site.minfs("restore", "/files")
+        self.assertTrue(is_public("files"))
+        self.assertTrue(s3.get_public_access_block(Bucket="files")["PublicAccessBlockConfiguration"]["BlockPublicPolicy"])
+        self.assertLessEqual(versions, {it["VersionId"] for it in s3.list_object_versions(Bucket="files")["Versions"]})
+
+    def test_a_restore_names_the_objects_that_their_acls_make_public_again(self):
+        site = self.start("--bucket", "data")
+        for key in ("kept", "a/f"):
+            site.s3.put_object(Bucket="data", Key=key, Body=b"x", ACL="public-read")
+        site.minfs("rm", "-r", "/data/a")
+        self.assertEqual([it["path"] for it in site.json("restore", "/data/a")["public"]], ["/data/a/f"])
+        # A rename of its folder ends an ACL.
+        site.minfs("mv", "/data/a", "/data/b")
+        site.minfs("mv", "/data/b", "/data/a")
+        site.minfs("rm", "/data/a/f")
+        for options in (["--dry-run"], []):
+            self.assertEqual(site.json("restore", *options, "/data/a/f")["public"], [])
 
     def test_a_preview_warns_of_lost_versions_and_of_other_access(self):
         site = self.start("--bucket", "moved,opened")
@@ -189,7 +204,8 @@ class Restores(unittest.TestCase):
             site.minfs("restore", "/data/set", "--to", copy)
             self.assertEqual([site.minfs("cat", f"{copy}/{name}") for name in ("a", "sub/b")], [b"x", b"x"])
         site.s3.delete_bucket(Bucket="data")
-        self.assertIn(b"had no files", site.attempt("restore", "/data").stderr)
+        site.minfs("restore", "/data")
+        self.assertEqual([it["Key"] for it in site.s3.list_objects_v2(Bucket="data")["Contents"]], keys)
 
     def test_erasing_a_restored_copy_leaves_the_original_and_its_snapshot(self):
         site = self.start()
@@ -206,9 +222,9 @@ class Restores(unittest.TestCase):
             for moment in ([], ["--at", "then"]):
                 self.assertEqual(site.minfs("cat", *moment, "/top/sub/a"), b"good")
         site.put("/top/sub/b", "old")
-        # No single moment has both files, so a copy would lack one.
+        # No single moment has both files.
         subprocess.run("rm sub/a; echo new >sub/b; sync sub/b; rm -r sub", shell=True, check=True, cwd=sites.mount(self, site) / "top")
-        self.assertTrue(site.json("restore", "/top/sub", "--to", "/look")["is_no_copy"])
+        site.minfs("restore", "/top/sub", "--to", "/look")
         self.assertEqual(site.minfs("cat", "/look/b"), b"new\n")
 
     def test_objects_come_back_although_their_folders_went_with_them(self):

@@ -150,6 +150,8 @@ pub struct Changes {
     pub(super) stays: Vec<Stay>,
     /// The moment after which the changes are complete.
     pub(super) from: u64,
+    /// The former paths of the folders that have moved to places which the user may not read. Their changes are missing.
+    pub hidden: Vec<String>,
 }
 
 impl Changes {
@@ -157,8 +159,7 @@ impl Changes {
     /// They include those in earlier folders with that path, and those from before the folder was renamed.
     ///
     /// # Errors
-    /// Returns [`Error::NotFound`] if the history has no such path, and [`Error::Denied`] if a folder that was below it has
-    /// moved to a place that the user may not read.
+    /// Returns [`Error::NotFound`] if the history has no such path.
     pub fn read<'a>(
         client: &'a Client,
         path: &'a str,
@@ -182,15 +183,18 @@ impl Changes {
         let from = from.max(client.snapshots().await?.horizon);
         let mut stays = stays_of_top(versions);
         stays.retain(|stay| stay.until() > from);
+        let mut hidden = Vec::new();
         for folder in folders_among(&stays) {
-            let visit = |folder| read_folder(client, path, folder, from);
-            let mut found = walk(folder, JOBS, visit);
+            let mut found = walk(folder, JOBS, |folder| read_folder(client, folder, from));
             while let Some(more) = found.try_next().await? {
-                stays.extend(more);
+                match more {
+                    Names::Read(more) => stays.extend(more),
+                    Names::Hidden(below) => hidden.push(format!("{}{below}", path.trim_end_matches('/'))),
+                }
             }
         }
         stays.sort_by(|a, b| (&a.path, a.since).cmp(&(&b.path, b.since)));
-        Ok(Changes { stays, from })
+        Ok(Changes { stays, from, hidden })
     }
 
     /// Returns the stays of each path.
@@ -325,8 +329,15 @@ fn folders_among(stays: &[Stay]) -> Vec<Stay> {
     folders
 }
 
+/// The result of reading one folder.
+enum Names {
+    Read(Vec<Stay>),
+    /// The user may not read the folder that had this path.
+    Hidden(String),
+}
+
 /// Returns the stays of the names in `folder`, and the folders among them.
-async fn read_folder(client: &Client, top: &str, folder: Stay, from: u64) -> Result<(Vec<Stay>, Vec<Stay>)> {
+async fn read_folder(client: &Client, folder: Stay, from: u64) -> Result<(Names, Vec<Stay>)> {
     let last = folder.end.as_ref().map_or(0, |(until, ..)| until - 1);
     let versions = client.versions_in(
         folder.inode,
@@ -334,10 +345,10 @@ async fn read_folder(client: &Client, top: &str, folder: Stay, from: u64) -> Res
         folder.since.max(from),
         Moment::of_change(last),
     );
-    let versions = versions.await.map_err(|error| match error {
-        Error::Denied(_) => crate::namespace::timeline::hidden(&format!("{top}{}", folder.path)),
-        error => error,
-    })?;
+    let versions = match versions.await {
+        Err(Error::Denied(_)) => return Ok((Names::Hidden(folder.path), Vec::new())),
+        versions => versions?,
+    };
     let stays = versions.iter().filter_map(|version| {
         let node = version.node.as_ref()?;
         let is_of_gateway = node.name == UPLOADS && node.extended.contains_key(IMPLICIT);
@@ -346,7 +357,7 @@ async fn read_folder(client: &Client, top: &str, folder: Stay, from: u64) -> Res
     });
     let stays = Vec::from_iter(stays);
     let folders = folders_among(&stays);
-    Ok((stays, folders))
+    Ok((Names::Read(stays), folders))
 }
 
 #[cfg(test)]
@@ -380,7 +391,10 @@ pub(super) mod tests {
         });
         let mut stays = Vec::from_iter(stays);
         stays.sort_by_key(|stay| (stay.path.clone(), stay.since));
-        Changes { stays, from: 0 }
+        Changes {
+            stays,
+            ..Changes::default()
+        }
     }
 
     #[test]

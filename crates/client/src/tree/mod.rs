@@ -55,6 +55,7 @@
 
 mod changes;
 mod listing;
+mod operations;
 mod readable;
 mod restore;
 mod run;
@@ -64,16 +65,12 @@ mod walk;
 use std::sync::Arc;
 use std::time::Duration;
 
-use minfs_proto::objects::object_keys::IMPLICIT;
-use minfs_proto::v1::{Compose, Copy, Delete, FilePart, Part, Require, SetAttributes, part};
-
 pub use self::changes::{Burst, Changes, Effect, Event, PAUSE_MS};
 pub use self::listing::{Listing, Next, Pair, Since, is_folder};
-use self::listing::{has_lost_object, own_attributes};
 pub use self::restore::{Alternative, Prepared, Restore, Spared};
-use self::selection::Selection;
+use self::selection::{Selected, Selection};
 pub use self::walk::walk;
-use crate::{AttributeChange, Client, Error, Kind, Moment, Node, Operation, Result, Target};
+use crate::{Client, Error, Kind, Moment, Result, Target};
 
 /// The name prefix of temporary snapshots, which keep the source moment readable while a plan runs.
 pub const TEMPORARY_SNAPSHOT: &str = "copying-";
@@ -232,6 +229,11 @@ impl Step {
         std::iter::successors(Some(self), |step| step.above.as_deref())
     }
 
+    fn into_undeleted(self, at: Moment) -> Step {
+        let undeleted = Some(at);
+        Step { undeleted, ..self }
+    }
+
     /// Returns whether an existing file is replaced by a file that has content.
     fn replaces_content(&self) -> bool {
         let Pair::Both(then, now) = &self.pair else {
@@ -343,6 +345,8 @@ pub struct Plan<'a> {
     is_exact: bool,
     /// Whether a restore leaves all existing entries as they are.
     only_missing: bool,
+    /// Whether a restore may undelete a directory, instead of copying it.
+    undeletes: bool,
     selection: Option<Arc<Selection>>,
 }
 
@@ -363,6 +367,7 @@ impl Plan<'_> {
             is_copy: false,
             is_exact: false,
             only_missing: false,
+            undeletes: true,
             selection: None,
         }
     }
@@ -402,6 +407,22 @@ impl Plan<'_> {
         below.filter(|below| *below != "/").unwrap_or_default()
     }
 
+    fn selected(&self, step: &Step) -> Option<&Selected> {
+        self.selection.as_ref()?.0.get(self.key(&step.to))
+    }
+
+    /// Returns whether the directory of `step` may come back with all that it had at its deletion.
+    fn may_undelete(&self, step: &Step) -> bool {
+        let is_wanted = self.selection.is_none() || self.selected(step).is_some();
+        self.brings_back() && self.undeletes && is_wanted && !step.is_parent
+    }
+
+    /// Returns whether the entry of `step` was missing when it was selected, and has come back with a directory since.
+    fn has_met_undeleted(&self, step: &Step) -> bool {
+        let is_there = matches!(step.effect(), Action::Keep | Action::Replace);
+        is_there && self.selected(step).is_some_and(|selected| selected.is_missing)
+    }
+
     fn decide(&self, at: Moment, pair: &Pair, is_undeleted: bool) -> Action {
         let (deletes, stand_ins) = match self.mode {
             _ if is_undeleted => (true, true),
@@ -425,111 +446,4 @@ impl Plan<'_> {
             (Pair::Both(..), _) => Action::Replace,
         }
     }
-
-    /// Returns the operations that carry out `step`, with the condition that a selection sets. They must be sent atomically.
-    fn guarded_operations(&self, at: Moment, step: &Step) -> Vec<Operation> {
-        let selected = self
-            .selection
-            .as_ref()
-            .and_then(|it| it.0.get(self.key(&step.to)));
-        let guard = selected.and_then(|selected| unchanged(step, selected.version));
-        Vec::from_iter(guard.into_iter().chain(self.operations(at, step, true)))
-    }
-
-    /// Returns the operations that carry out `step`. If there are two, a delete and a copy, they must be sent
-    /// atomically: if a symbolic link were not deleted, the content would be written to its target.
-    fn operations(&self, at: Moment, step: &Step, may_undelete: bool) -> Vec<Operation> {
-        let target = Some(step.to.target.clone());
-        let delete = Operation::Delete(Delete {
-            target: target.clone(),
-            recursive: self.selection.is_none() || step.changes_kind(),
-        });
-        let copy = Operation::Copy(Copy {
-            from: Some(step.from.target.clone()),
-            at: at.number(),
-            to: target.clone(),
-            replace: step.action == Action::Replace || matches!(self.mode, Mode::Copy { replaces: true, .. }),
-            restores: self.brings_back(),
-            undeletes: self.brings_back() && may_undelete && !step.is_parent,
-        });
-        match (step.action, &step.pair) {
-            (Action::Keep | Action::Skip, _) => Vec::new(),
-            (Action::Delete, _) => vec![delete],
-            _ if step.changes_kind() => vec![delete, copy],
-            (_, Pair::Both(then, now)) if is_folder(then) => {
-                let mut change = AttributeChange {
-                    mode: Some(then.mode),
-                    uid: Some(then.uid),
-                    gid: Some(then.gid),
-                    ..AttributeChange::default()
-                };
-                if self.restores() {
-                    let added = own_attributes(now).filter(|(name, _)| !then.extended.contains_key(*name));
-                    change.remove_extended = added.map(|(name, _)| name.clone()).collect();
-                    change
-                        .remove_extended
-                        .extend(has_lost_object(then, now).then(|| IMPLICIT.to_owned()));
-                    change.set_extended = own_attributes(then)
-                        .map(|(name, value)| (name.clone(), value.clone()))
-                        .collect();
-                }
-                // Address the directory by inode. By name, the servers would follow a symbolic link that has replaced
-                // it.
-                let target = Some(step.to.entered(now.inode).target);
-                let attributes = Some(change);
-                vec![Operation::SetAttributes(SetAttributes { target, attributes })]
-            }
-            // With several selected names, the write through one would change the version that guards the others.
-            (_, Pair::Both(then, now))
-                if is_linked_file(then, now) && self.selection.as_ref().is_none_or(|it| it.0.len() == 1) =>
-            {
-                vec![write_back(step, then, now, at)]
-            }
-            (Action::Create | Action::Replace, _) => vec![copy],
-        }
-    }
-}
-
-/// Returns the operation that fails unless the destination of `step` has this `version`, if that destination is a file.
-fn unchanged(step: &Step, version: u64) -> Option<Operation> {
-    let target = Some(step.to.target.clone());
-    let is_file = step.pair.now().is_some_and(|now| now.kind() == Kind::File);
-    is_file.then_some(Operation::Require(Require { target, version }))
-}
-
-/// Returns whether both entries are states of one file that has several names. A copy would restore only one of them.
-fn is_linked_file(then: &Node, now: &Node) -> bool {
-    then.inode == now.inode
-        && now.kind() == Kind::File
-        && now.special == 0
-        && now.links.is_some_and(|links| links > 1)
-}
-
-/// Returns the operation that writes the content and the attributes of `then` into the existing file `now`.
-fn write_back(step: &Step, then: &Node, now: &Node, at: Moment) -> Operation {
-    let content = FilePart {
-        file: Some(step.from.target.clone()),
-        at: at.number(),
-        ..FilePart::default()
-    };
-    let part = Some(part::Part::File(content));
-    let added = now
-        .extended
-        .keys()
-        .filter(|name| !then.extended.contains_key(*name));
-    Operation::Compose(Compose {
-        target: Some(step.to.target.clone()),
-        parts: Vec::from_iter((then.size > 0).then_some(Part { part })),
-        md5: then.md5.clone(),
-        crc32c: then.crc32c,
-        attributes: Some(AttributeChange {
-            mode: Some(then.mode),
-            uid: Some(then.uid),
-            gid: Some(then.gid),
-            mtime_ms: Some(then.mtime_ms),
-            set_extended: then.extended.clone(),
-            remove_extended: added.cloned().collect(),
-        }),
-        ..Compose::default()
-    })
 }

@@ -14,6 +14,8 @@ pub(super) struct Selected {
     pub(super) version: u64,
     /// Whether the path must become free, whatever it had at the plan's moment.
     pub(super) is_removed: bool,
+    /// Whether the path was free when it was selected.
+    pub(super) is_missing: bool,
 }
 
 /// The paths that a plan changes, from the plan's top as in [`Event::path`](super::Event::path).
@@ -26,8 +28,10 @@ impl Selection {
         match self.0.get(path) {
             Some(selected) if selected.is_removed => pair.now().cloned().map(Pair::Now),
             Some(_) => Some(pair),
-            None if !self.has_below(path) => None,
+            None if self.below(path).next().is_none() => None,
             None => match pair {
+                // A missing folder is not created only to remove something in it.
+                Pair::Then(_) if self.below(path).all(|selected| selected.is_removed) => None,
                 Pair::Both(then, now) if is_folder(&now) && !is_folder(&then) => Some(Pair::Now(now)),
                 Pair::Both(_, ref now) if !is_folder(now) => None,
                 pair => Some(pair).filter(|pair| is_folder(pair.node())),
@@ -35,10 +39,12 @@ impl Selection {
         }
     }
 
-    pub(super) fn has_below(&self, path: &str) -> bool {
-        let inside = format!("{path}/");
-        let first = self.0.range(inside.clone()..).next();
-        first.is_some_and(|(first, _)| first.starts_with(&inside))
+    /// Returns what is selected below `path`.
+    pub(super) fn below(&self, path: &str) -> impl Iterator<Item = &Selected> {
+        // The digit 0 follows the slash in the order of bytes.
+        self.0
+            .range(format!("{path}/")..format!("{path}0"))
+            .map(|(_, selected)| selected)
     }
 
     /// Returns the deepest path that is at or above all selected paths, and the selection from there.

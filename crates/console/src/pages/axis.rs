@@ -170,7 +170,7 @@ async fn changes(client: &Client, place: &PageLocation) -> Result<(BTreeMap<u64,
         };
         counts.entry(event.at.number()).or_default()[kind] += 1;
     }
-    Ok((counts, true))
+    Ok((counts, changes.hidden.is_empty()))
 }
 
 fn bursts<'a>(changes: impl Iterator<Item = (&'a u64, &'a Counts)>) -> Vec<Burst> {

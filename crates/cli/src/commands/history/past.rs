@@ -136,7 +136,13 @@ impl Log {
             .or(versions.last());
         let mut bursts = None;
         if own.and_then(|last| last.node.as_ref()).is_some_and(is_folder) {
-            bursts = Some(Changes::read(client, &path, None).await?.bursts());
+            let changes = Changes::read(client, &path, None).await?;
+            for path in &changes.hidden {
+                print_error(&printable(&format!(
+                    "the changes in {path} are missing: it has moved to a place that you may not read"
+                )));
+            }
+            bursts = Some(changes.bursts());
         }
         if out.json() {
             let versions = versions

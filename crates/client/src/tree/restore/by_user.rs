@@ -47,6 +47,7 @@ impl TakeBack {
         let selected = Selected {
             version: last.version,
             is_removed: false,
+            is_missing: false,
         };
         self.stays.0.insert(last.path.clone(), selected);
     }
@@ -113,10 +114,13 @@ pub(super) fn take_back(changes: &Changes, user: &str) -> TakeBack {
         }
         if last.end.is_none() {
             plan.keep(last);
+        } else {
+            // The path stays free, even if a folder that had it is undeleted.
+            wanted.push((last, from, None));
         }
     }
     for (last, at, then) in wanted {
-        let has_content = plan.stays.has_below(&last.path);
+        let has_content = plan.stays.below(&last.path).next().is_some();
         if has_content && then.is_none_or(|then| !then.is_folder) {
             if then.is_some() {
                 plan.spare(last, "is now a folder with another user's files".to_owned(), true);
@@ -126,6 +130,7 @@ pub(super) fn take_back(changes: &Changes, user: &str) -> TakeBack {
         let selected = Selected {
             version: last.version,
             is_removed: then.is_none(),
+            is_missing: last.end.is_some(),
         };
         // All removals belong to one plan, which deletes a folder after its content.
         let at = if selected.is_removed { from } else { at };

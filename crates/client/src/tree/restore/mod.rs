@@ -1,12 +1,14 @@
-//! Restores a path: chooses the moment from the path's timeline, and runs the [`Plan`]s that make the path equal to it.
+//! Restores a path: chooses the moment from the path's timeline, and runs the [`Plan`](super::Plan)s that make the path equal to it.
 //! `minfs restore` and [`Client::restore`] call this module; begin with [`Restore`].
 //!
-//! `moment` chooses the default moment, and `by_user` the paths that belong to one user's changes.
+//! `moment` chooses the default moment, and `by_user` the paths that belong to one user's changes. `plans` runs the
+//! restore.
 
 mod by_user;
 mod moment;
+mod plans;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -14,11 +16,11 @@ use minfs_proto::v1::{Restored, Version};
 
 pub use self::by_user::Spared;
 use self::moment::{Choice, choose, is_litter, refill, saves, surely_differs};
-use super::changes::Changes;
+use super::changes::{Changes, Stay};
 use super::listing::has_same_bytes;
 use super::readable::are_equal;
 use super::selection::{Selected, Selection};
-use super::{Action, Mode, Plan, Step, Summary, TreePath, is_folder};
+use super::{Pair, Since, TreePath, is_folder};
 use crate::namespace::timeline::hidden;
 use crate::{Client, Error, Kind, Moment, Node, Result, Target};
 
@@ -182,6 +184,8 @@ impl Restore {
         let path = self.path.as_str();
         let is_copy = self.is_copy();
         let is_enough = move |timeline: &[Version]| match choose(timeline, is_copy) {
+            // The save that an earlier restore brought back may be anywhere.
+            Choice::Saves(_) if timeline[1].by_restore => false,
             Choice::Saves(saves) => saves.iter().any(|save| is_other_save(save, &timeline[0])),
             Choice::Last(last) => !last.is_former && last.node.as_ref().is_some_and(|it| !is_folder(it)),
             Choice::Directory => !is_copy,
@@ -234,8 +238,8 @@ impl Restore {
             }
         }
         let has_other_attributes = |save: &&&Version| {
-            let pair = save.node.clone().map(|then| super::Pair::Both(then, now.clone()));
-            pair.is_some_and(|pair| pair.since() != super::Since::Same)
+            let pair = save.node.clone().map(|then| Pair::Both(then, now.clone()));
+            pair.is_some_and(|pair| pair.since() != Since::Same)
         };
         let Some(save) = other
             .map(|index| &saves[index])
@@ -259,6 +263,7 @@ impl Restore {
             let selected = Selected {
                 version: now.version,
                 is_removed: false,
+                is_missing: false,
             };
             prepared.selection = Some(Selection([(String::new(), selected)].into()));
         }
@@ -288,7 +293,7 @@ impl Prepared {
             if let Ok(Ok(changes)) = tokio::time::timeout(SEARCH, changes).await
                 && let Some(refill) = refill(&changes)
             {
-                let is_missing = |stays: &&[super::changes::Stay]| {
+                let is_missing = |stays: &&[Stay]| {
                     stays.last().is_some_and(|last| {
                         !last.is_folder && (refill.at.number() + 1..=self.at.number()).contains(&last.until())
                     })
@@ -324,6 +329,9 @@ impl Prepared {
                 "the changes after that snapshot have expired from the history, so those of {user} cannot be told from others"
             )));
         }
+        if let Some(path) = changes.hidden.first() {
+            return Err(hidden(path));
+        }
         let events = changes.events();
         if !events.iter().any(|event| event.user == user) {
             return Err(Error::NotFound(format!(
@@ -339,90 +347,6 @@ impl Prepared {
         self.from_other_moments = plan.selections.values().map(|selection| selection.0.len()).sum();
         self.others = plan.selections;
         Ok(())
-    }
-
-    /// Returns the plan that restores the part `below` of the path to the moment `at`.
-    fn plan(&self, at: Moment, below: &str, selection: Option<Selection>) -> Plan<'static> {
-        let restore = &self.restore;
-        let join = |top: &str| match below {
-            "" => top.to_owned(),
-            below => format!("{}{below}", top.trim_end_matches('/')),
-        };
-        let is_main = at == self.at;
-        let mut mode = Mode::Restore {
-            deletes: restore.deletes || restore.by.is_some(),
-            stand_ins: restore.stand_ins,
-        };
-        if restore.is_copy() && self.now.is_none() && is_main {
-            mode = Mode::Copy {
-                replaces: false,
-                merges: false,
-            };
-        }
-        let to = join(restore.destination());
-        let mut plan = Plan::new(&self.client.at(at), &join(&self.from.path), to.as_str(), mode);
-        if below.is_empty() {
-            plan.from = self.from.clone();
-        }
-        plan.is_copy = restore.is_copy();
-        plan.is_exact = restore.at.is_none() || !is_main;
-        plan.only_missing = restore.only_missing || !is_main && restore.by.is_none();
-        plan.selection = selection.map(Into::into);
-        plan.tries = is_main;
-        if restore.verifies {
-            plan.verify_for = Duration::MAX;
-        }
-        plan
-    }
-
-    /// Carries out the restore, or with `is_dry_run` only walks through it. Calls `observe` for each step.
-    ///
-    /// # Errors
-    /// Fails as [`Plan::apply`] does.
-    pub fn run<'a>(
-        &'a self,
-        is_dry_run: bool,
-        observe: &'a mut (dyn FnMut(&Step) + Send),
-    ) -> BoxFuture<'a, Result<Summary>> {
-        Box::pin(async move {
-            let others = self.others.iter().map(|(at, selection)| {
-                let (below, selection) = selection.clone().narrowed();
-                self.plan(Moment::of_change(*at), &below, Some(selection))
-            });
-            let mut plans = Vec::from_iter(others);
-            // The plan that deletes comes last. Otherwise the main plan comes first, because it brings the folders back.
-            let position = if self.restore.by.is_some() { plans.len() } else { 0 };
-            plans.insert(position, self.plan(self.at, "", self.selection.clone()));
-            let mut summary = Summary::default();
-            let mut created = HashSet::new();
-            for plan in &plans {
-                // In a dry run, each plan finds the same folders missing.
-                let mut repeated = 0;
-                let observe = |step: &Step| {
-                    let is_new_folder = step.effect() == Action::Create && is_folder(step.pair.node());
-                    if plans.len() > 1 && is_new_folder && !created.insert(step.to.path.clone()) {
-                        repeated += 1;
-                    } else {
-                        observe(step);
-                    }
-                };
-                let done = if is_dry_run {
-                    plan.preview(observe).await
-                } else {
-                    plan.apply(observe).await
-                };
-                match done {
-                    Ok(done) => summary.add(done),
-                    Err(error) if plans.len() == 1 => return Err(error),
-                    Err(error) => summary.failed.push((plan.to.path.clone(), error)),
-                }
-                summary.created -= repeated;
-                if !summary.failed.is_empty() {
-                    break;
-                }
-            }
-            Ok(summary)
-        })
     }
 }
 

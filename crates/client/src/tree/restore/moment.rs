@@ -111,6 +111,12 @@ pub(super) struct Refill {
 pub(super) fn refill(changes: &Changes) -> Option<Refill> {
     let mut events = changes.events();
     events.retain(|event| event.effect != Effect::Attributes && !is_litter(&event.path));
+    // What happened after the last file was gone, such as a `mkdir`, has written nothing that could be lost.
+    let last_file = events
+        .iter()
+        .rfind(|it| it.effect == Effect::Deleted && !it.is_folder)?
+        .at;
+    events.retain(|event| event.at.number() <= last_file.number());
     let end = changes
         .stays
         .iter()
@@ -204,6 +210,7 @@ fn add_deleted_before(
         let selected = Selected {
             version: last.version,
             is_removed: false,
+            is_missing: false,
         };
         refill
             .added

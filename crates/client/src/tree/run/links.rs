@@ -9,6 +9,7 @@ use minfs_proto::v1::{Handle, Link};
 
 use super::*;
 use crate::tree::Since;
+use crate::tree::operations::unchanged;
 
 /// The inodes of the source's files.
 #[derive(Default)]

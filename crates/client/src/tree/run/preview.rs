@@ -10,7 +10,8 @@ impl Run<'_> {
             .above
             .as_ref()
             .is_none_or(|above| above.effect() != Action::Create);
-        let asks = self.plan.brings_back() && self.plan.tries && step.action == Action::Create && has_place;
+        let asks =
+            self.plan.may_undelete(step) && self.plan.tries && step.action == Action::Create && has_place;
         let then = step.pair.then().filter(|then| asks && is_folder(then))?;
         let past = self.present.snapshots().await.ok()?;
         let last = self.last_version(step).await;
