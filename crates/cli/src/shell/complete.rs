@@ -254,7 +254,10 @@ mod tests {
     fn commands_and_options_are_completed() {
         assert_eq!(
             complete("re", "/"),
-            (0, texts(&["ready ", "replace-disk ", "replicas ", "restore "]))
+            (
+                0,
+                texts(&["ready ", "replace-disk ", "replicas ", "restore ", "retention "])
+            )
         );
         assert_eq!(
             complete("  c", "/"),

@@ -8,8 +8,7 @@ use minfs_proto::path::CleanPath;
 use minfs_proto::v1::{
     Allocate, Allocated, AttributeChange, ChangeRequest, ChangeResponse, Compose, Copy, Create,
     CreateSnapshot, Delete, DeleteSnapshot, FilePart, Finalize, Kind, Operation as OperationMessage,
-    OperationResult, Part, Put, Quota, Rename, Replace, Restore, Restored, SetAttributes, SetReplicas,
-    SetRules, Target, part,
+    OperationResult, Part, Put, Quota, Rename, Replace, SetAttributes, SetReplicas, SetRules, Target, part,
 };
 
 use crate::client::{Client, missing_content};
@@ -375,36 +374,6 @@ impl Client {
             ..Compose::default()
         };
         self.compose(target, compose).await.map(drop)
-    }
-
-    /// Restores the entry that was most recently deleted at `from`, with everything that was below it. If a file exists
-    /// at `from`, restores the previous version of that file. The restored entry appears at `to`, or at its original
-    /// path if `to` is `None`.
-    ///
-    /// # Errors
-    /// Returns [`Error::NotFound`] if nothing was deleted at `from` or the entry has expired from the history, and
-    /// [`Error::AlreadyExists`] if the destination is taken.
-    ///
-    /// # Examples
-    ///
-    /// Undo a delete:
-    ///
-    /// ```no_run
-    /// # async fn example(client: minfs_client::Client) -> Result<(), Box<dyn std::error::Error>> {
-    /// client.delete("/reports/june.csv", false).await?;
-    /// client.restore("/reports/june.csv", None).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn restore(&self, from: impl Into<Target>, to: Option<Target>) -> Result<Restored> {
-        let restore = Restore {
-            from: Some(checked(from)?),
-            to: to.map(checked).transpose()?,
-        };
-        match self.change(Operation::Restore(restore)).await? {
-            Outcome::Restored(restored) => Ok(restored),
-            _ => Err(missing_content("Restore")),
-        }
     }
 
     /// Creates a snapshot of the file system as this client reads it: the present state, or the moment chosen with
