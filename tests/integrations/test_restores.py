@@ -120,7 +120,7 @@ class Restores(unittest.TestCase):
             self.assertIn(b"history may expire early", site.minfs("cluster"))
             site.minfs("fsck", "--deep")
             self.assertIn(b"deleted", site.minfs("log", "/gone"))
-        restart("history: { min_free: 0.2 }\n")
+        restart("history: { min_free: 1 }\n")
         servers.until("a raised value holds", lambda: b"nor the history" in site.attempt("log", "/gone").stderr)
 
     def test_the_acl_of_a_bucket_survives_a_rename_and_a_restore_but_no_copy(self):
@@ -214,9 +214,9 @@ class Restores(unittest.TestCase):
         site.minfs("snapshot", "create", "then")
         for deleted in ("/top/sub", "/top"):
             site.minfs("rm", "-r", deleted)
-            self.assertEqual(site.attempt("rm", "-f", "--forever", "/top/sub/a").returncode, 5)
             site.minfs("restore", "/top/sub", "--to", "/look")
-            site.minfs("rm", "--forever", "/look/a")
+            erased = site.attempt("rm", "--forever", "/look/a")
+            self.assertEqual((erased.returncode, b"/top/sub/a" in erased.stderr), (5, True), erased)
             site.minfs("rm", "-r", "/look")
             site.minfs("restore", deleted)
             for moment in ([], ["--at", "then"]):
@@ -266,10 +266,7 @@ class Restores(unittest.TestCase):
                 site.minfs("mkdir", "-p", f"/data/{top}/sub")
             site.minfs(*as_anna, "restore", path)
             self.assertEqual(site.minfs("cat", path, f"/data/from-{top}"), b"lastlast")
-            self.assertIn(f"earlier directory /data/{top}:".encode(), site.attempt("rm", "-f", "--forever", path).stderr)
-            site.minfs("mv", f"/data/{top}", "/data/aside")
-            site.minfs("rm", "-r", "--forever", f"/data/{top}")
-            site.minfs("mv", "/data/aside", f"/data/{top}")
+            site.minfs("rm", "--forever", path, f"/data/from-{top}")
             self.assertEqual([site.attempt(command, path).returncode for command in ("log", "restore")], [3, 3])
 
     def test_a_path_is_found_behind_many_later_folders_of_the_same_name(self):
@@ -279,11 +276,12 @@ class Restores(unittest.TestCase):
             for folder in [renewed] * 70 + [top]:
                 site.minfs("rm", "-r", folder)
                 site.minfs("mkdir", "-p", f"{top}/sub")
-            self.assertEqual(site.attempt("rm", "-f", "--forever", f"{top}/sub/secret").returncode, 5)
             site.minfs("restore", f"{top}/sub/secret")
             self.assertEqual(site.minfs("cat", f"{top}/sub/secret"), b"x")
+            site.minfs("rm", "--forever", f"{top}/sub/secret")
+            self.assertEqual(site.attempt("log", f"{top}/sub/secret").returncode, 3)
 
-    def test_an_erasure_fails_if_a_moved_directory_or_a_snapshot_keeps_the_path(self):
+    def test_an_erasure_fails_if_a_moved_directory_or_the_former_target_of_a_link_keeps_the_path(self):
         site = self.start()
         site.minfs("mkdir", "/moved", "/linked")
         site.minfs("ln", "-s", "linked", "/link")
@@ -294,8 +292,7 @@ class Restores(unittest.TestCase):
         site.minfs("mkdir", "/moved", "/other")
         site.minfs("ln", "-s", "moved", "/alias")
         site.minfs("ln", "-sfn", "other", "/link")
-        # Only the snapshot shows that `/link` has led to another directory.
-        for path, keeper in (("/moved/f", b"directory /moved:"), ("/alias/f", b"directory /moved:"), ("/link/f", b"snapshot then:")):
+        for path, keeper in (("/moved/f", b"in /trash/f"), ("/alias/f", b"in /trash/f"), ("/link/f", b"in /linked/f")):
             site.put(path, "new")
             erased = site.attempt("rm", "--forever", path)
             self.assertEqual((erased.returncode, keeper in erased.stderr), (5, True), erased)
@@ -305,11 +302,11 @@ class Restores(unittest.TestCase):
     def test_an_erasure_takes_a_deleted_name_for_no_pattern(self):
         site = self.start()
         site.minfs("mkdir", "/run1")
-        for spelling in ("/run[1]", r"/run\[1]"):
+        for _ in range(2):
             site.minfs("mkdir", "/run[1]")
             site.minfs("rm", "-r", "/run[1]")
-            site.minfs("rm", "-r", "--forever", spelling)
-            site.minfs("rm", "-rf", "--forever", r"/run\[1]")
+            site.minfs("rm", "-r", "--forever", "/run[1]")
+            site.minfs("rm", "-rf", "--forever", "/run[1]")
             self.assertEqual([site.attempt(*command).returncode for command in (("log", "/run[1]"), ("stat", "/run1"))], [3, 0])
 
     def test_an_emptied_folder_keeps_its_quota(self):

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use minfs_client::tree::TEMPORARY_SNAPSHOT;
-use minfs_client::{Client, Error, Moment, Options, Source};
+use minfs_client::{Client, Error, Moment, Options, Reason, Source};
 
 /// A temporary snapshot.
 pub(crate) struct HeldMoment {
@@ -36,6 +36,8 @@ impl HeldMoment {
             // Only administrators may create snapshots. Other users continue without one, and rely on the normal
             // retention of the history.
             Err(Error::Denied(_)) => Ok((held, client.moment())),
+            // Some history of that moment has expired early. If it belongs to this tree, reading it fails.
+            Err(error) if error.reason() == Some(Reason::PastExpired) => Ok((held, client.moment())),
             created => Ok((held, created?)),
         }
     }

@@ -63,13 +63,6 @@ fn past(storage: &Storage, name: &str) -> Vec<(u64, i64, i64, Change)> {
         .collect()
 }
 
-fn in_newest_format(dir: &Path) -> Storage {
-    let mut storage = with_servers(dir);
-    let format = encoding::FORMAT;
-    do_at(&mut storage, 1, UpkeepOp::RaiseFormat { format }.into());
-    storage
-}
-
 /// The last format that drops a version when its successor is replaced.
 fn in_format_17(dir: &Path) -> Storage {
     let mut storage = with_servers(dir);
