@@ -65,7 +65,7 @@ async fn a_repeated_restore_goes_further_back_through_renames() {
         .unwrap()
         .iter()
         .map(|it| it["former_path"].as_str());
-    let former = ["/a/f", "/a/f", "/b/f", "/b/f"].map(Some);
+    let former = ["/a/f", "/b/f", "/b/f"].map(Some);
     assert_eq!(Vec::from_iter(paths), [&former[..], &[None, None]].concat());
     for content in ["bad", "good"] {
         scene.restored(&["/b/g"]).await;
@@ -308,4 +308,17 @@ async fn a_user_sees_the_history_of_her_grant_and_no_other() {
     scene.run(&["mkdir -p /home/anna"]).await;
     anna.restore("/home/anna/f", None).await.unwrap();
     assert_eq!(scene.cat("/home/anna/f").await, "hers");
+}
+
+#[tokio::test]
+async fn a_folder_is_restored_to_a_moment_before_its_renames() {
+    let scene = TestEnv::unused();
+    scene.run(&["mkdir -p /a/x/sub", "put /a/x/sub/f good"]).await;
+    let then = scene.now().await;
+    scene
+        .run(&["mv /a /b", "mv /b/x /b/y", "put /b/y/sub/f bad"])
+        .await;
+    scene.restored(&["--at", &then, "--in-place", "/b/y"]).await;
+    assert_eq!(scene.cluster.paths(), ["/b", "/b/y", "/b/y/sub", "/b/y/sub/f"]);
+    assert_eq!(scene.cat("/b/y/sub/f").await, "good");
 }

@@ -44,7 +44,7 @@ pub struct Event {
     pub at: Moment,
     /// The path from the folder, with a leading slash. It is empty for the folder itself.
     pub path: String,
-    /// The user who made the change, or the client's address if it gave no name.
+    /// The user who made the change.
     pub user: String,
     /// What the change did.
     pub effect: Effect,
@@ -135,10 +135,12 @@ impl Stay {
     }
 }
 
-/// Returns the user's name in `caller`, which has the form of `Version::caller`.
+/// Returns the user's name in `caller`, which has the form of `Version::caller`. A client without a name has acted with
+/// the rights of the administrator, and its new entries have no author either.
 fn user_of(caller: &str) -> &str {
     match caller.rsplit_once('@') {
         Some((user, address)) if address.parse::<IpAddr>().is_ok() => user,
+        _ if caller.is_empty() || caller.parse::<IpAddr>().is_ok() => ADMIN,
         _ => caller,
     }
 }
@@ -436,7 +438,7 @@ pub(super) mod tests {
         ];
         assert_eq!(
             callers.map(user_of),
-            ["eva@example.com", "eva@example.com", "anna", "10.0.0.7"]
+            ["eva@example.com", "eva@example.com", "anna", "admin"]
         );
     }
 }

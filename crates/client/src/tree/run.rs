@@ -458,9 +458,15 @@ impl Run<'_> {
             let stored = if now.stored == 0 { now.version } else { now.stored };
             self.displaced.push((step.to.clone(), Moment::of_version(stored)));
         }
-        // List the source by path: at a past moment, the servers cannot find a directory by inode if it has been
-        // renamed since.
-        let old = (self.source.clone(), step.from.path.as_str().into());
+        let from = step.from.entered(then.inode);
+        // Prefer the path: a snapshot can outlast the records through which the servers find a directory by its inode.
+        let is_by_inode = self.plan.from.target.directory != 0;
+        let old = if is_by_inode {
+            from.target.clone()
+        } else {
+            step.from.path.as_str().into()
+        };
+        let old = (self.source.clone(), old);
         let undeleted = undeleted_at.or(step.undeleted);
         let now = self
             .present
@@ -470,7 +476,7 @@ impl Run<'_> {
             .map(|_| (now, to.target.clone()));
         self.folders.push(Folder {
             listing: Listing::new([Some(old), new], "", MAX_OPERATIONS as u32),
-            from: step.from.entered(then.inode),
+            from,
             to,
             undeleted,
             is_whole,

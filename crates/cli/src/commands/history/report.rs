@@ -109,6 +109,8 @@ pub(super) struct Report<'a> {
     pub(super) before: Option<Moment>,
     /// Whether the command has chosen the moment.
     pub(super) is_default: bool,
+    /// Whether the beginning of the deletion may have expired early from the history.
+    pub(super) may_lack_files: bool,
     pub(super) only_missing: bool,
     pub(super) by: Option<&'a str>,
     pub(super) accepts_stand_ins: bool,
@@ -156,6 +158,10 @@ impl Report<'_> {
                 &self.seen.to,
                 format!("{files} a later version, because that of the moment was thinned out"),
             );
+        }
+        if self.may_lack_files {
+            let why = "the history before that moment has expired early, so files that were deleted before it are missing, if there were any";
+            add(&self.seen.to, why.to_owned());
         }
         for spared in self.prepared.spared.iter().filter(|spared| spared.is_conflict) {
             add(

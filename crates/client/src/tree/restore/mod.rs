@@ -79,6 +79,8 @@ pub struct Prepared {
     pub deleted_earlier: Vec<String>,
     /// The number of entries that come from other moments than `at`.
     pub from_other_moments: usize,
+    /// Whether the history of an emptied folder has nothing but deletions. If it is short, earlier ones may have expired.
+    pub is_open_ended: bool,
     /// Another moment that the user may have meant.
     pub alternative: Option<Alternative>,
     /// The paths that keep the change of another user than [`Restore::by`].
@@ -147,6 +149,7 @@ impl Restore {
             has_same_content: false,
             deleted_earlier: Vec::new(),
             from_other_moments: 0,
+            is_open_ended: false,
             alternative: None,
             spared: Vec::new(),
             restore: self.clone(),
@@ -308,6 +311,7 @@ impl Prepared {
         };
         let to = self.restore.destination().trim_end_matches('/');
         self.at = refill.at;
+        self.is_open_ended = refill.is_open_ended;
         self.deleted_earlier = refill
             .deleted_earlier
             .iter()

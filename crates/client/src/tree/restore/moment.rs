@@ -102,6 +102,8 @@ pub(super) struct Refill {
     pub(super) deleted_earlier: Vec<String>,
     /// The number of older files that the last writer has deleted, and the moment before that. They do not come back.
     pub(super) left_out: Option<(u64, Moment)>,
+    /// Whether the last write has expired from the history, so that the deletion may have begun before the history does.
+    pub(super) is_open_ended: bool,
 }
 
 /// Chooses the moment for a folder whose last stay has these `changes`. Returns `None` if no file was deleted from it after
@@ -153,6 +155,7 @@ pub(super) fn refill(changes: &Changes) -> Option<Refill> {
         .filter(|it| (at.number() + 1..last_pause).contains(&it.at.number()));
     let mut refill = Refill {
         at,
+        is_open_ended: after_write == 0,
         deleted_earlier: earlier.map(|it| it.path.clone()).collect(),
         ..Refill::default()
     };

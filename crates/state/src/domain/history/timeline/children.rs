@@ -64,6 +64,7 @@ impl Children {
         };
         if name != self.name {
             self.name = name;
+            self.after = *self.moments.start();
             return Ok(Some(None));
         }
         let past = past.filter(|(found, past)| *found == name && past.entry.first() <= last);
