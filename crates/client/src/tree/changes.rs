@@ -80,6 +80,8 @@ pub(super) struct Stay {
     pub(super) version: u64,
     pub(super) stored: u64,
     pub(super) is_folder: bool,
+    /// Whether this is a folder that is no S3 object itself.
+    is_implicit: bool,
     pub(super) since: u64,
     pub(super) begun_by: String,
     /// Whether the stay began with a rename of the entry, or of a folder above it.
@@ -110,6 +112,7 @@ impl Stay {
                 node.stored
             },
             is_folder: is_folder(node),
+            is_implicit: node.extended.contains_key(IMPLICIT),
             since: version.since,
             begun_by: begun_by.to_owned(),
             was_moved: version.renamed_by.is_some(),
@@ -267,6 +270,10 @@ pub(super) fn events_of(stays: &[Stay], from: u64) -> Vec<Event> {
             .filter(|before| before.until() == stay.since);
         match before.and_then(|before| Some((before, before.end.as_ref()?))) {
             None => add(stay.since, &stay.begun_by, Effect::Added),
+            // An S3 client has deleted the folder's own key.
+            Some((before, (_, Change::Modified, user))) if stay.is_implicit && !before.is_implicit => {
+                add(stay.since, user, Effect::Deleted);
+            }
             Some((_, (_, Change::Modified, user))) => add(stay.since, user, Effect::Attributes),
             // A DataServer has only moved the content to other blocks.
             Some((before, _)) if (before.inode, before.stored) == (stay.inode, stay.stored) => {}
@@ -383,6 +390,7 @@ pub(super) mod tests {
                 version: at(words[1]),
                 stored: at(words[1]),
                 is_folder: words[0].ends_with('/'),
+                is_implicit: false,
                 since: at(words[1]),
                 begun_by: words[2].to_owned(),
                 was_moved: false,

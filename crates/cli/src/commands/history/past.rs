@@ -72,12 +72,16 @@ fn events(versions: &[Version]) -> Vec<Event> {
                 remark: remarks.join("; "),
             }
         };
-        if !ends.contains(&version.since) {
-            events.push(event(version.since, "new", &version.author, version));
-        }
         // A stand-in was written later than the change that ended its predecessor.
-        if let Some(node) = version.node.as_ref().filter(|node| node.version > version.since) {
-            events.push(event(node.version, "replaced", &version.author, version));
+        let written = version
+            .node
+            .as_ref()
+            .map_or(0, |node| node.version)
+            .max(version.since);
+        if !ends.contains(&version.since) {
+            events.push(event(written, "new", &version.author, version));
+        } else if written > version.since {
+            events.push(event(written, "replaced", &version.author, version));
         }
         if version.until != 0 {
             let after = begun.get(&version.until).copied().unwrap_or(version);

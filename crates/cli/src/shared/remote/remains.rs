@@ -5,6 +5,7 @@
 use std::collections::HashMap;
 
 use minfs_client::proto::v1::Snapshot;
+use minfs_client::tree::is_folder;
 use minfs_client::{Client, Error, Moment, Node};
 
 use super::real_path::RealPaths;
@@ -84,7 +85,7 @@ async fn former_directory<'a>(client: &Client, path: &'a str) -> Result<Option<&
     for version in versions.iter().filter(|it| !it.is_former && !it.is_hidden) {
         let then = client.at(Moment::of_change(version.at));
         for top in path.match_indices('/').skip(1).map(|(end, _)| &path[..end]) {
-            let inode = |node: Option<Node>| node.map(|node| node.inode);
+            let inode = |node: Option<Node>| node.filter(is_folder).map(|node| node.inode);
             if inode(visible(then.stat_link(top).await)?) != inode(visible(client.stat_link(top).await)?) {
                 return Ok(Some(top));
             }

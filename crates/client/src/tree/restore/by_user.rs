@@ -71,6 +71,7 @@ pub(super) fn take_back(changes: &Changes, user: &str) -> TakeBack {
     let mut plan = TakeBack::default();
     // The folders that another user has deleted or replaced. A path sorts after the folders above it.
     let mut gone = HashSet::new();
+    let mut moved_in = HashSet::new();
     let mut wanted = Vec::new();
     for stays in changes.paths() {
         let [.., last] = stays else { continue };
@@ -97,7 +98,10 @@ pub(super) fn take_back(changes: &Changes, user: &str) -> TakeBack {
         } else if then.is_some() && above.any(|folder| gone.contains(folder)) {
             plan.spare(last, "its folder was deleted by another user".to_owned(), true);
         } else if then.is_none() && last.end.is_none() && from_outside.contains(&last.inode) {
-            plan.spare(last, "moved here from outside the restored path".to_owned(), true);
+            if !above.any(|folder| moved_in.contains(folder)) {
+                plan.spare(last, "moved here from outside the restored path".to_owned(), true);
+            }
+            moved_in.insert(last.path.as_str());
         } else {
             if let Some(why) = changed_by {
                 plan.spare(

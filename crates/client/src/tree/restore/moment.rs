@@ -111,7 +111,8 @@ pub(super) struct Refill {
 ///
 /// After the last write only deletions follow, so neither later pauses nor other users matter, and no content is stale.
 pub(super) fn refill(changes: &Changes) -> Option<Refill> {
-    let mut events = changes.events();
+    let all = changes.events();
+    let mut events = all.clone();
     events.retain(|event| event.effect != Effect::Attributes && !is_litter(&event.path));
     // What happened after the last file was gone, such as a `mkdir`, has written nothing that could be lost.
     let last_file = events
@@ -141,14 +142,12 @@ pub(super) fn refill(changes: &Changes) -> Option<Refill> {
     let times = Vec::from_iter([written].into_iter().chain(deletions.iter().map(|it| it.at)));
     let mut pauses = times.windows(2).filter(|pair| is_pause(pair[0], pair[1]));
     let first_pause = pauses.clone().next();
-    let mut at = written;
-    if let Some(pause) = first_pause {
-        // Empty folders may have been deleted before the first file, and belong to the deletion.
-        let next = events[after_write..]
-            .iter()
-            .find(|it| it.at.number() > pause[0].number());
-        at = next.map_or(pause[1], |next| next.at).before();
-    }
+    let quiet_since = first_pause.map_or(written, |pause| pause[0]);
+    // The deletion may have begun with an empty folder, or with a file manager's file.
+    let next = all
+        .iter()
+        .find(|it| it.effect == Effect::Deleted && it.at.number() > quiet_since.number());
+    let at = next?.at.before();
     let last_pause = pauses.next_back().map_or(0, |pause| pause[1].number());
     let earlier = deletions
         .iter()
@@ -199,13 +198,13 @@ fn add_deleted_before(
             .iter()
             .any(|stay| (stay.since..stay.until()).contains(&began.number()));
         let from = if until > written.number() {
-            written.number().max(last.since)
+            written.number().max(last.since).max(last.version)
         } else if !is_older {
             continue;
         } else if has_pause {
             left_out += u64::from(!last.is_folder);
             continue;
-        } else if last.since <= began.number() {
+        } else if last.since.max(last.version) <= began.number() {
             began.number()
         } else {
             until - 1
@@ -272,7 +271,7 @@ mod tests {
             "/queued 9001 a 9002 a",
         ];
         let refill = refill(&history(&lines)).unwrap();
-        assert_eq!((refill.at.unix_ms(), added(&refill)), (9010, vec!["/a"]));
+        assert_eq!((refill.at.unix_ms(), added(&refill)), (9019, vec!["/a"]));
     }
 
     #[test]
@@ -286,6 +285,6 @@ mod tests {
     #[test]
     fn a_pause_before_the_last_rmdir_does_not_choose_the_empty_folder() {
         let refill = refill(&history(&["/ 1 a 9000 a", "/a 10 a 20 a"])).unwrap();
-        assert_eq!(refill.at.unix_ms(), 10);
+        assert_eq!(refill.at.unix_ms(), 19);
     }
 }
