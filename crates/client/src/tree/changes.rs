@@ -44,7 +44,7 @@ pub struct Event {
     pub at: Moment,
     /// The path from the folder, with a leading slash. It is empty for the folder itself.
     pub path: String,
-    /// The user who made the change, or the client's address if it gave no name.
+    /// The user who made the change.
     pub user: String,
     /// What the change did.
     pub effect: Effect,
@@ -80,6 +80,8 @@ pub(super) struct Stay {
     pub(super) version: u64,
     pub(super) stored: u64,
     pub(super) is_folder: bool,
+    /// Whether this is a folder that is no S3 object itself.
+    is_implicit: bool,
     pub(super) since: u64,
     pub(super) begun_by: String,
     /// Whether the stay began with a rename of the entry, or of a folder above it.
@@ -110,6 +112,7 @@ impl Stay {
                 node.stored
             },
             is_folder: is_folder(node),
+            is_implicit: node.extended.contains_key(IMPLICIT),
             since: version.since,
             begun_by: begun_by.to_owned(),
             was_moved: version.renamed_by.is_some(),
@@ -135,10 +138,12 @@ impl Stay {
     }
 }
 
-/// Returns the user's name in `caller`, which has the form of `Version::caller`.
+/// Returns the user's name in `caller`, which has the form of `Version::caller`. A client without a name has acted with
+/// the rights of the administrator, and its new entries have no author either.
 fn user_of(caller: &str) -> &str {
     match caller.rsplit_once('@') {
         Some((user, address)) if address.parse::<IpAddr>().is_ok() => user,
+        _ if caller.is_empty() || caller.parse::<IpAddr>().is_ok() => ADMIN,
         _ => caller,
     }
 }
@@ -265,6 +270,10 @@ pub(super) fn events_of(stays: &[Stay], from: u64) -> Vec<Event> {
             .filter(|before| before.until() == stay.since);
         match before.and_then(|before| Some((before, before.end.as_ref()?))) {
             None => add(stay.since, &stay.begun_by, Effect::Added),
+            // An S3 client has deleted the folder's own key.
+            Some((before, (_, Change::Modified, user))) if stay.is_implicit && !before.is_implicit => {
+                add(stay.since, user, Effect::Deleted);
+            }
             Some((_, (_, Change::Modified, user))) => add(stay.since, user, Effect::Attributes),
             // A DataServer has only moved the content to other blocks.
             Some((before, _)) if (before.inode, before.stored) == (stay.inode, stay.stored) => {}
@@ -381,6 +390,7 @@ pub(super) mod tests {
                 version: at(words[1]),
                 stored: at(words[1]),
                 is_folder: words[0].ends_with('/'),
+                is_implicit: false,
                 since: at(words[1]),
                 begun_by: words[2].to_owned(),
                 was_moved: false,
@@ -436,7 +446,7 @@ pub(super) mod tests {
         ];
         assert_eq!(
             callers.map(user_of),
-            ["eva@example.com", "eva@example.com", "anna", "10.0.0.7"]
+            ["eva@example.com", "eva@example.com", "anna", "admin"]
         );
     }
 }
