@@ -120,7 +120,7 @@ class Restores(unittest.TestCase):
             self.assertIn(b"history may expire early", site.minfs("cluster"))
             site.minfs("fsck", "--deep")
             self.assertIn(b"deleted", site.minfs("log", "/gone"))
-        restart("history: { min_free: 0.2 }\n")
+        restart("history: { min_free: 1 }\n")
         servers.until("a raised value holds", lambda: b"nor the history" in site.attempt("log", "/gone").stderr)
 
     def test_the_acl_of_a_bucket_survives_a_rename_and_a_restore_but_no_copy(self):
@@ -149,15 +149,30 @@ class Restores(unittest.TestCase):
         self.assertTrue(is_public("files"))
         self.assertEqual(s3.get_bucket_versioning(Bucket="files").get("Status"), "Enabled")
 
-        # Without --at, the bucket itself comes back at the other path.
+        # A copy leaves the deleted bucket in the history, with its settings and its versions.
         block = {"BlockPublicPolicy": True}
         s3.put_public_access_block(Bucket="files", PublicAccessBlockConfiguration=block)
         versions = {s3.put_object(Bucket="files", Key="a", Body=body)["VersionId"] for body in (b"1", b"2")}
         site.minfs("rm", "-r", "/files")
-        self.assertIn(b"no copy", site.attempt("restore", "--to", "/rescued", "/files").stderr)
-        self.assertFalse(is_public("rescued"))
-        self.assertTrue(s3.get_public_access_block(Bucket="rescued")["PublicAccessBlockConfiguration"]["BlockPublicPolicy"])
-        self.assertLessEqual(versions, {it["VersionId"] for it in s3.list_object_versions(Bucket="rescued")["Versions"]})
+        site.minfs("restore", "--to", "/copy", "/files")
+        self.assertFalse(is_public("copy"))
+        site.minfs("restore", "/files")
+        self.assertTrue(is_public("files"))
+        self.assertTrue(s3.get_public_access_block(Bucket="files")["PublicAccessBlockConfiguration"]["BlockPublicPolicy"])
+        self.assertLessEqual(versions, {it["VersionId"] for it in s3.list_object_versions(Bucket="files")["Versions"]})
+
+    def test_a_restore_names_the_objects_that_their_acls_make_public_again(self):
+        site = self.start("--bucket", "data")
+        for key in ("kept", "a/f"):
+            site.s3.put_object(Bucket="data", Key=key, Body=b"x", ACL="public-read")
+        site.minfs("rm", "-r", "/data/a")
+        self.assertEqual([it["path"] for it in site.json("restore", "/data/a")["public"]], ["/data/a/f"])
+        # A rename of its folder ends an ACL.
+        site.minfs("mv", "/data/a", "/data/b")
+        site.minfs("mv", "/data/b", "/data/a")
+        site.minfs("rm", "/data/a/f")
+        for options in (["--dry-run"], []):
+            self.assertEqual(site.json("restore", *options, "/data/a/f")["public"], [])
 
     def test_a_preview_warns_of_lost_versions_and_of_other_access(self):
         site = self.start("--bucket", "moved,opened")
@@ -189,7 +204,8 @@ class Restores(unittest.TestCase):
             site.minfs("restore", "/data/set", "--to", copy)
             self.assertEqual([site.minfs("cat", f"{copy}/{name}") for name in ("a", "sub/b")], [b"x", b"x"])
         site.s3.delete_bucket(Bucket="data")
-        self.assertIn(b"had no files", site.attempt("restore", "/data").stderr)
+        site.minfs("restore", "/data")
+        self.assertEqual([it["Key"] for it in site.s3.list_objects_v2(Bucket="data")["Contents"]], keys)
 
     def test_erasing_a_restored_copy_leaves_the_original_and_its_snapshot(self):
         site = self.start()
@@ -198,17 +214,17 @@ class Restores(unittest.TestCase):
         site.minfs("snapshot", "create", "then")
         for deleted in ("/top/sub", "/top"):
             site.minfs("rm", "-r", deleted)
-            self.assertEqual(site.attempt("rm", "-f", "--forever", "/top/sub/a").returncode, 5)
             site.minfs("restore", "/top/sub", "--to", "/look")
-            site.minfs("rm", "--forever", "/look/a")
+            erased = site.attempt("rm", "--forever", "/look/a")
+            self.assertEqual((erased.returncode, b"/top/sub/a" in erased.stderr), (5, True), erased)
             site.minfs("rm", "-r", "/look")
             site.minfs("restore", deleted)
             for moment in ([], ["--at", "then"]):
                 self.assertEqual(site.minfs("cat", *moment, "/top/sub/a"), b"good")
         site.put("/top/sub/b", "old")
-        # No single moment has both files, so a copy would lack one.
+        # No single moment has both files.
         subprocess.run("rm sub/a; echo new >sub/b; sync sub/b; rm -r sub", shell=True, check=True, cwd=sites.mount(self, site) / "top")
-        self.assertTrue(site.json("restore", "/top/sub", "--to", "/look")["is_no_copy"])
+        site.minfs("restore", "/top/sub", "--to", "/look")
         self.assertEqual(site.minfs("cat", "/look/b"), b"new\n")
 
     def test_objects_come_back_although_their_folders_went_with_them(self):
@@ -250,10 +266,7 @@ class Restores(unittest.TestCase):
                 site.minfs("mkdir", "-p", f"/data/{top}/sub")
             site.minfs(*as_anna, "restore", path)
             self.assertEqual(site.minfs("cat", path, f"/data/from-{top}"), b"lastlast")
-            self.assertIn(f"earlier directory /data/{top}:".encode(), site.attempt("rm", "-f", "--forever", path).stderr)
-            site.minfs("mv", f"/data/{top}", "/data/aside")
-            site.minfs("rm", "-r", "--forever", f"/data/{top}")
-            site.minfs("mv", "/data/aside", f"/data/{top}")
+            site.minfs("rm", "--forever", path, f"/data/from-{top}")
             self.assertEqual([site.attempt(command, path).returncode for command in ("log", "restore")], [3, 3])
 
     def test_a_path_is_found_behind_many_later_folders_of_the_same_name(self):
@@ -263,11 +276,12 @@ class Restores(unittest.TestCase):
             for folder in [renewed] * 70 + [top]:
                 site.minfs("rm", "-r", folder)
                 site.minfs("mkdir", "-p", f"{top}/sub")
-            self.assertEqual(site.attempt("rm", "-f", "--forever", f"{top}/sub/secret").returncode, 5)
             site.minfs("restore", f"{top}/sub/secret")
             self.assertEqual(site.minfs("cat", f"{top}/sub/secret"), b"x")
+            site.minfs("rm", "--forever", f"{top}/sub/secret")
+            self.assertEqual(site.attempt("log", f"{top}/sub/secret").returncode, 3)
 
-    def test_an_erasure_fails_if_a_moved_directory_or_a_snapshot_keeps_the_path(self):
+    def test_an_erasure_fails_if_a_moved_directory_or_the_former_target_of_a_link_keeps_the_path(self):
         site = self.start()
         site.minfs("mkdir", "/moved", "/linked")
         site.minfs("ln", "-s", "linked", "/link")
@@ -278,8 +292,7 @@ class Restores(unittest.TestCase):
         site.minfs("mkdir", "/moved", "/other")
         site.minfs("ln", "-s", "moved", "/alias")
         site.minfs("ln", "-sfn", "other", "/link")
-        # Only the snapshot shows that `/link` has led to another directory.
-        for path, keeper in (("/moved/f", b"directory /moved:"), ("/alias/f", b"directory /moved:"), ("/link/f", b"snapshot then:")):
+        for path, keeper in (("/moved/f", b"in /trash/f"), ("/alias/f", b"in /trash/f"), ("/link/f", b"in /linked/f")):
             site.put(path, "new")
             erased = site.attempt("rm", "--forever", path)
             self.assertEqual((erased.returncode, keeper in erased.stderr), (5, True), erased)
@@ -289,11 +302,11 @@ class Restores(unittest.TestCase):
     def test_an_erasure_takes_a_deleted_name_for_no_pattern(self):
         site = self.start()
         site.minfs("mkdir", "/run1")
-        for spelling in ("/run[1]", r"/run\[1]"):
+        for _ in range(2):
             site.minfs("mkdir", "/run[1]")
             site.minfs("rm", "-r", "/run[1]")
-            site.minfs("rm", "-r", "--forever", spelling)
-            site.minfs("rm", "-rf", "--forever", r"/run\[1]")
+            site.minfs("rm", "-r", "--forever", "/run[1]")
+            site.minfs("rm", "-rf", "--forever", "/run[1]")
             self.assertEqual([site.attempt(*command).returncode for command in (("log", "/run[1]"), ("stat", "/run1"))], [3, 0])
 
     def test_an_emptied_folder_keeps_its_quota(self):

@@ -13,9 +13,8 @@ use minfs_proto::ids::{BlockId, ServerId};
 use minfs_proto::raft as pb;
 use prost::Message;
 
-use crate::domain::formats::{WITH_FORMER_NAMES, WITH_SIGN_OUTS};
 use crate::domain::command::{ClientOp, Command, LockAction, MountOp, Op, Purpose, UpkeepOp};
-use crate::domain::formats::{WITH_LOCK_QUEUES, WITH_OWN_COPIES, WITH_SOFT_STATS};
+use crate::domain::formats;
 use crate::domain::state::{BlockRun, Erasure, ServerMode, ServerStatus};
 
 mod buckets;
@@ -111,14 +110,14 @@ fn decode_all<P, T>(
 /// Removes from `op` the fields that it can do without, if they are newer than `format`.
 pub fn fit_to_format(op: &mut Op, format: u32) {
     if let Op::Upkeep(UpkeepOp::RecallLeases { is_soft, .. }) = op {
-        *is_soft &= format >= WITH_SOFT_STATS;
+        *is_soft &= format >= formats::WITH_SOFT_STATS;
     }
     for op in op.client_ops_mut() {
         if let ClientOp::Copy {
             purpose: purpose @ Purpose::OwnCopy,
             ..
         } = op
-            && format < WITH_OWN_COPIES
+            && format < formats::WITH_OWN_COPIES
         {
             *purpose = Purpose::Copy;
         }
@@ -126,7 +125,7 @@ pub fn fit_to_format(op: &mut Op, format: u32) {
             action: action @ LockAction::Queue,
             ..
         }) = op
-            && format < WITH_LOCK_QUEUES
+            && format < formats::WITH_LOCK_QUEUES
         {
             *action = LockAction::Take;
         }
@@ -140,10 +139,18 @@ pub fn fit_to_format(op: &mut Op, format: u32) {
 pub fn format_of(command: &Command) -> u32 {
     match &command.op {
         Op::Upkeep(UpkeepOp::RaiseFormat { format }) => BASE_FORMAT.max(*format),
-        Op::Upkeep(UpkeepOp::RevokePeople(_)) => WITH_FORMER_NAMES,
-        Op::Upkeep(UpkeepOp::SignOut(_)) => WITH_SIGN_OUTS,
+        Op::Upkeep(UpkeepOp::RevokePeople(_)) => formats::WITH_FORMER_NAMES,
+        Op::Upkeep(UpkeepOp::SignOut(_)) => formats::WITH_SIGN_OUTS,
+        Op::Upkeep(UpkeepOp::Thin { .. }) => formats::WITH_EVERY_SAVE,
+        Op::Upkeep(UpkeepOp::ShedContent { .. }) => formats::WITH_SHED_CONTENT,
+        op if has_op(op, |op| matches!(op, ClientOp::ErasePast { .. })) => formats::WITH_COMPLETE_ERASURE,
+        op if has_op(op, |op| matches!(op, ClientOp::SetRetention { .. })) => formats::WITH_FOLDER_RETENTION,
         Op::Client(_) | Op::Group(_) | Op::Session(_) | Op::Upkeep(_) | Op::User(_) => BASE_FORMAT,
     }
+}
+
+fn has_op(op: &Op, is_it: fn(&ClientOp) -> bool) -> bool {
+    op.client_ops().iter().any(is_it)
 }
 
 /// Encodes the commands of one log entry.

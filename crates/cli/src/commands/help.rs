@@ -21,7 +21,7 @@ Transfer
   put          upload a file              get          download a file
   cp           copy files and trees       sync         copy only what differs
   share        make a download link       migrate      from the server in Go
-  import       from MinIO or other S3
+  import       from MinIO or other S3     backup       back up, get files back
 Change
   mkdir        create directories         touch        create empty files
   mv           rename or move             rm           delete
@@ -30,7 +30,7 @@ Change
   chmod        change permissions         chown        change the owner
 Go back in time
   log          the history of a path      restore      undo a delete or change
-  snapshot     name a point in time       backup       back up, get files back
+  snapshot     name a point in time       retention    shorten a folder's history
 Serve
   server       everything in one process  s3           the S3 gateway
   mount        mount as a file system     console      the web console

@@ -1,5 +1,6 @@
 //! Copies and restores directory trees inside the cluster. No file content is transferred, because a copy shares the
 //! blocks of its source. The command line and the console use this module; begin with [`Plan`].
+//! [`Restore`] chooses the moment of a restore and runs its plans, and [`Changes`] finds what has changed below a folder.
 //!
 //! A tree can be too large to change in one atomic request. So a [`Plan`] walks the source at one fixed moment, and
 //! chooses an [`Action`] for each name. [`Plan::preview`] and [`Plan::apply`] make the same walk and the same
@@ -52,26 +53,24 @@
 //! # }
 //! ```
 
-mod former;
+mod changes;
 mod listing;
+mod operations;
 mod readable;
-mod refill;
+mod restore;
 mod run;
-mod undo;
+mod selection;
 mod walk;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use minfs_proto::objects::object_keys::IMPLICIT;
-use minfs_proto::v1::{Copy, Delete, SetAttributes};
-
-pub use self::former::{former_directory, history};
+pub use self::changes::{Burst, Changes, Effect, Event, PAUSE_MS};
 pub use self::listing::{Listing, Next, Pair, Since, is_folder};
-use self::listing::{has_lost_object, own_attributes};
-pub use self::undo::{Undone, undo};
+pub use self::restore::{Alternative, Prepared, Restore, Spared};
+use self::selection::{Selected, Selection};
 pub use self::walk::walk;
-use crate::{AttributeChange, Client, Error, Kind, Moment, Operation, Result, Target};
+use crate::{Client, Error, Kind, Moment, Result, Target};
 
 /// The name prefix of temporary snapshots, which keep the source moment readable while a plan runs.
 pub const TEMPORARY_SNAPSHOT: &str = "copying-";
@@ -211,6 +210,8 @@ pub struct Step {
     undeleted: Option<Moment>,
     /// Whether this is an ancestor of the restored tree. A missing ancestor is recreated without its other content.
     is_parent: bool,
+    /// Whether the entry is in a directory that came back whole in one step, so that the plan only reports it.
+    is_only_reported: bool,
 }
 
 impl Step {
@@ -226,6 +227,11 @@ impl Step {
     /// Returns this step, followed by the steps of its ancestor directories.
     pub fn and_above(&self) -> impl Iterator<Item = &Step> {
         std::iter::successors(Some(self), |step| step.above.as_deref())
+    }
+
+    fn into_undeleted(self, at: Moment) -> Step {
+        let undeleted = Some(at);
+        Step { undeleted, ..self }
     }
 
     /// Returns whether an existing file is replaced by a file that has content.
@@ -265,11 +271,24 @@ pub struct Summary {
     pub with_other_access: Vec<String>,
     /// The path and the error of each failure.
     pub failed: Vec<(String, Error)>,
-    /// Whether the preview stopped early because it reached [`Plan::time_limit`].
+    /// Whether the preview stopped early because it reached [`Plan::time_limit`]. For a restore: whether a huge directory
+    /// came back in one step, and only a part of its entries was counted and reported.
     pub is_cut: bool,
 }
 
 impl Summary {
+    fn add(&mut self, other: Summary) {
+        self.created += other.created;
+        self.replaced += other.replaced;
+        self.deleted += other.deleted;
+        self.skipped += other.skipped;
+        self.stand_ins += other.stand_ins;
+        self.without_versions.extend(other.without_versions);
+        self.with_other_access.extend(other.with_other_access);
+        self.failed.extend(other.failed);
+        self.is_cut |= other.is_cut;
+    }
+
     /// Returns this summary if no entry has failed.
     ///
     /// # Errors
@@ -300,6 +319,7 @@ impl Summary {
 /// # Ok(())
 /// # }
 /// ```
+#[derive(Clone)]
 #[non_exhaustive]
 pub struct Plan<'a> {
     /// The moment at which the source is read. With [`Moment::PRESENT`], the plan uses the latest change at the time
@@ -321,11 +341,20 @@ pub struct Plan<'a> {
     from: TreePath,
     to: TreePath,
     mode: Mode,
+    /// Whether a restore goes to another path, where its entries are copies without the ACLs and settings of their sources.
+    is_copy: bool,
+    /// Whether the moment is the stamp of a change, and not a time that a wrong clock could falsify.
+    is_exact: bool,
+    /// Whether a restore leaves all existing entries as they are.
+    only_missing: bool,
+    /// Whether a restore may undelete a directory, instead of copying it.
+    undeletes: bool,
+    selection: Option<Arc<Selection>>,
 }
 
 impl Plan<'_> {
     /// Creates a plan that makes `to` match `from`, read at the moment of the client `source`. Both paths must be
-    /// normalized, and for a restore they must be equal. No request is sent yet.
+    /// normalized. For a restore, `from` is the path that the entry had at that moment. No request is sent yet.
     pub fn new(source: &Client, from: &str, to: impl Into<TreePath>, mode: Mode) -> Self {
         Plan {
             at: source.moment(),
@@ -338,6 +367,11 @@ impl Plan<'_> {
             from: from.into(),
             to: to.into(),
             mode,
+            is_copy: false,
+            is_exact: false,
+            only_missing: false,
+            undeletes: true,
+            selection: None,
         }
     }
 
@@ -365,14 +399,44 @@ impl Plan<'_> {
         !matches!(self.mode, Mode::Copy { .. })
     }
 
+    /// Returns whether the entries come back as themselves, with their ACLs and settings.
+    fn brings_back(&self) -> bool {
+        self.restores() && !self.is_copy
+    }
+
+    /// Returns the path of the destination `to` as a key of the selection.
+    fn key<'t>(&self, to: &'t TreePath) -> &'t str {
+        let below = to.path.strip_prefix(self.to.path.trim_end_matches('/'));
+        below.filter(|below| *below != "/").unwrap_or_default()
+    }
+
+    fn selected(&self, step: &Step) -> Option<&Selected> {
+        self.selection.as_ref()?.0.get(self.key(&step.to))
+    }
+
+    /// Returns whether the directory of `step` may come back with all that it had at its deletion.
+    fn may_undelete(&self, step: &Step) -> bool {
+        let is_wanted = self.selection.is_none() || self.selected(step).is_some();
+        self.brings_back() && self.undeletes && is_wanted && !step.is_parent
+    }
+
+    /// Returns whether the entry of `step` was missing when it was selected, and has come back with a directory since.
+    fn has_met_undeleted(&self, step: &Step) -> bool {
+        let is_there = matches!(step.effect(), Action::Keep | Action::Replace);
+        is_there && self.selected(step).is_some_and(|selected| selected.is_missing)
+    }
+
     fn decide(&self, at: Moment, pair: &Pair, is_undeleted: bool) -> Action {
         let (deletes, stand_ins) = match self.mode {
             _ if is_undeleted => (true, true),
             Mode::Restore { deletes, stand_ins } => (deletes, stand_ins),
             Mode::Copy { .. } | Mode::Undelete => (false, false),
         };
+        let keeps_all = self.only_missing && !is_undeleted;
         match (pair, self.mode) {
             (Pair::Then(_), _) => Action::Create,
+            (Pair::Both(then, now), _) if keeps_all && is_folder(then) && !is_folder(now) => Action::Skip,
+            _ if keeps_all => Action::Keep,
             (Pair::Now(_), _) if deletes => Action::Delete,
             (Pair::Both(..), Mode::Copy { merges: true, .. }) => Action::Replace,
             (Pair::Now(_), _) | (_, Mode::Copy { .. }) => Action::Keep,
@@ -383,55 +447,6 @@ impl Plan<'_> {
                 Action::Skip
             }
             (Pair::Both(..), _) => Action::Replace,
-        }
-    }
-
-    /// Returns the operations that carry out `step`. If there are two, a delete and a copy, they must be sent
-    /// atomically: if a symbolic link were not deleted, the content would be written to its target.
-    fn operations(&self, at: Moment, step: &Step, may_undelete: bool) -> Vec<Operation> {
-        let target = Some(step.to.target.clone());
-        let delete = Operation::Delete(Delete {
-            target: target.clone(),
-            recursive: true,
-        });
-        let keeps_owners = self.keeps_owners || self.restores();
-        let copy = Operation::Copy(Copy {
-            from: Some(step.from.target.clone()),
-            at: at.number(),
-            to: target.clone(),
-            replace: step.action == Action::Replace || matches!(self.mode, Mode::Copy { replaces: true, .. }),
-            restores: self.restores(),
-            undeletes: self.restores() && may_undelete && !step.is_parent,
-            is_own: !keeps_owners,
-        });
-        match (step.action, &step.pair) {
-            (Action::Keep | Action::Skip, _) => Vec::new(),
-            (Action::Delete, _) => vec![delete],
-            _ if step.changes_kind() => vec![delete, copy],
-            (_, Pair::Both(then, now)) if is_folder(then) => {
-                let mut change = AttributeChange {
-                    mode: Some(then.mode),
-                    uid: keeps_owners.then_some(then.uid),
-                    gid: keeps_owners.then_some(then.gid),
-                    ..AttributeChange::default()
-                };
-                if self.restores() {
-                    let added = own_attributes(now).filter(|(name, _)| !then.extended.contains_key(*name));
-                    change.remove_extended = added.map(|(name, _)| name.clone()).collect();
-                    change
-                        .remove_extended
-                        .extend(has_lost_object(then, now).then(|| IMPLICIT.to_owned()));
-                    change.set_extended = own_attributes(then)
-                        .map(|(name, value)| (name.clone(), value.clone()))
-                        .collect();
-                }
-                // Address the directory by inode. By name, the servers would follow a symbolic link that has replaced
-                // it.
-                let target = Some(step.to.entered(now.inode).target);
-                let attributes = Some(change);
-                vec![Operation::SetAttributes(SetAttributes { target, attributes })]
-            }
-            (Action::Create | Action::Replace, _) => vec![copy],
         }
     }
 }

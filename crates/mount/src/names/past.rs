@@ -75,6 +75,21 @@ fn tree_at(place: &ChildName, moment: Moment) -> Tree {
     Tree { moment, id }
 }
 
+/// Fails if `file` has content that was written after `moment`, because the history has no version of that moment. A
+/// program cannot be told that it reads a stand-in.
+pub(crate) fn check_is_of(moment: Moment, file: &Node) -> Result<()> {
+    // If only the attributes are later, `stored` is the stamp of the content.
+    let is_content_older = (1..=moment.number()).contains(&file.stored);
+    if moment.stand_in(file).is_some() && !is_content_older {
+        log::info!(
+            "the history has no version of {} for that moment: try a whole minute",
+            file.name
+        );
+        return Err(Errno::ENODATA);
+    }
+    Ok(())
+}
+
 /// Returns the address of the mount's root, which is the cluster directory with this `path` and `inode`.
 pub(crate) async fn root_address(client: &Client, path: &str, inode: u64) -> Address {
     let moment = client.moment();
@@ -132,9 +147,10 @@ impl Fs {
                     return self.link_to(place, time);
                 }
                 let time = time
-                    .map(|time| time.timestamp_millis())
-                    .filter(|time| *time <= now_ms);
-                Moment::corrected(time.ok_or(Errno::ENOENT)?, &history)
+                    .filter(|time| time.timestamp_millis() <= now_ms)
+                    .ok_or(Errno::ENOENT)?;
+                Moment::corrected(time.timestamp_millis(), &history)
+                    .with_nanoseconds(time.timestamp_subsec_nanos() % 1_000_000)
             }
         };
         let (target, node) = self.directory_at(directory, place.parent, moment).await?;

@@ -177,6 +177,8 @@ pub const WITH_SKIPPED_BLOCKS: u32 = 16;
 pub const WITH_BLOCK_CHECKSUMS: u32 = 17;
 /// An entry records the user who last created, wrote or renamed it.
 pub const WITH_AUTHORS: u32 = 17;
+/// An entry also records its author if the caller needed no credentials, and has only given a name.
+pub const WITH_NAMED_AUTHORS: u32 = 18;
 /// Neither an empty version of a file nor the synced part of a save thins out the content before it, and the history
 /// records that a mount has removed a directory.
 pub const WITH_UNDO_OF_STEPS: u32 = 17;
@@ -223,3 +225,14 @@ pub const WITH_LOCK_QUEUES: u32 = 18;
 pub const WITH_OWN_COPIES: u32 = 18;
 /// A read of a directory's attributes recalls its write lease softly.
 pub const WITH_SOFT_STATS: u32 = 18;
+
+/// No save is dropped when it is replaced or deleted. The leader thins out the history later. In a file that stays open,
+/// a pause of one second keeps the version before it.
+pub const WITH_EVERY_SAVE: u32 = 18;
+/// When space is short, the leader can free the content of single history entries.
+pub const WITH_SHED_CONTENT: u32 = 18;
+/// A single entry can be erased from the history or from a deleted directory. Nothing but an erasure takes content out
+/// of a snapshot.
+pub const WITH_COMPLETE_ERASURE: u32 = 18;
+/// A directory can keep its history for a shorter time than the cluster does.
+pub const WITH_FOLDER_RETENTION: u32 = 18;

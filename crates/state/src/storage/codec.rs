@@ -197,6 +197,9 @@ struct CountersRecord {
     /// The stored value of `Counters::last_erased`. Added in format 16.
     #[prost(fixed64, tag = "29")]
     last_erased: u64,
+    /// The stored value of `Counters::last_retention`. Added in format 18.
+    #[prost(fixed64, tag = "40")]
+    last_retention: u64,
     #[prost(message, repeated, tag = "30")]
     corrections: Vec<minfs_proto::v1::ClockCorrection>,
     /// Added in format 18.
@@ -514,6 +517,7 @@ pub fn encode_counters(counters: Counters) -> Vec<u8> {
         encryption_required: counters.encryption_required,
         last_erased: counters.last_erased.0,
         guards_acls_from: counters.guards_acls_from.map(|inode| inode.0),
+        last_retention: counters.last_retention.0,
         corrections: counters.corrections.all().to_vec(),
     })
 }
@@ -548,6 +552,7 @@ pub fn decode_counters(bytes: &[u8]) -> Result<Counters, StorageError> {
         encryption_required: record.encryption_required,
         last_erased: Stamp(record.last_erased),
         guards_acls_from: record.guards_acls_from.map(InodeId),
+        last_retention: Stamp(record.last_retention),
         corrections: record.corrections.into_iter().collect(),
     })
 }

@@ -4,7 +4,8 @@
 //!
 //! - `changes` carries out operations that change the namespace.
 //! - `reads` stats and lists entries, in the present or at an earlier moment.
-//! - `history` lists versions and snapshots.
+//! - `timeline` lists the versions of a path, and `history` the records of a name, and the snapshots.
+//! - `searches` plans erasures and measures the history.
 //! - `locations` finds the blocks of files, `readable` describes each block for its reader, and `tickets` renews the
 //!   permission to access a block.
 //! - `objects` lists directories the way an object store does.
@@ -34,8 +35,10 @@ mod pages;
 mod readable;
 mod reads;
 mod restores;
+mod searches;
 mod sessions;
 mod tickets;
+mod timeline;
 mod watch;
 
 pub(super) use operations::OPERATIONS;
@@ -154,12 +157,45 @@ impl FileSystem for FileService {
             .respond(&call, history::history(&self.0, &call, message).await)
     }
 
+    type TimelineStream = BoxStream<HistoryPage>;
+
+    async fn timeline(
+        &self,
+        request: Request<TimelineRequest>,
+    ) -> Result<Response<Self::TimelineStream>, Status> {
+        let (call, message) = self.0.accept(request);
+        self.0
+            .respond(&call, timeline::timeline(&self.0, &call, message).await)
+    }
+
     async fn list_snapshots(
         &self,
         request: Request<ListSnapshotsRequest>,
     ) -> Result<Response<ListSnapshotsResponse>, Status> {
         let (call, _) = self.0.accept(request);
         self.0.respond(&call, history::snapshots(&self.0, &call).await)
+    }
+
+    type PlanErasureStream = BoxStream<ErasurePage>;
+
+    async fn plan_erasure(
+        &self,
+        request: Request<PlanErasureRequest>,
+    ) -> Result<Response<Self::PlanErasureStream>, Status> {
+        let (call, message) = self.0.accept(request);
+        self.0
+            .respond(&call, searches::plan_erasure(&self.0, &call, message).await)
+    }
+
+    type MeasureHistoryStream = BoxStream<HistorySizePage>;
+
+    async fn measure_history(
+        &self,
+        request: Request<MeasureHistoryRequest>,
+    ) -> Result<Response<Self::MeasureHistoryStream>, Status> {
+        let (call, message) = self.0.accept(request);
+        self.0
+            .respond(&call, searches::measure_history(&self.0, &call, message).await)
     }
 
     async fn list_objects(

@@ -15,6 +15,7 @@ use minfs_state::domain::content::holes::holes;
 use minfs_state::domain::history::inode_names::link_count;
 use minfs_state::domain::history::past::{Page, children_at};
 use minfs_state::domain::history::read_versions::place_at;
+use minfs_state::domain::history::timeline::renames::entry_before_rename;
 use minfs_state::domain::mounts::claims::met_by_read;
 use minfs_state::domain::names::inodes::{ResolvedHandle, resolve};
 use minfs_state::domain::state::{Entry, EntryKind, Stamp};
@@ -22,7 +23,7 @@ use minfs_state::domain::tables::ReadTables;
 use minfs_state::domain::tree::buckets::{Arrival, arrival};
 use minfs_state::domain::tree::object_lock::now;
 use minfs_state::domain::tree::quotas;
-use minfs_state::domain::tree::walk::{Dentry, LastLink, entry_before_rename};
+use minfs_state::domain::tree::walk::{Dentry, LastLink};
 use minfs_state::encoding::{
     bucket_lock_to_proto, moment_from_proto, moment_to_proto, object_lock_to_proto, special_to_proto,
     target_from_proto, time_to_proto,
@@ -267,7 +268,7 @@ pub(super) fn directory_at(
 
 /// Converts an entry like `node`, but hides what the caller may not see. If a directory is visible only because it
 /// leads to a path that the caller may read, only its name, inode, kind, mode and owner are shown.
-fn visible_node(
+pub(super) fn visible_node(
     view: &StateView<'_>,
     now_ms: i64,
     visibility: Visibility,
@@ -374,6 +375,7 @@ pub(super) fn node(
                     files: record.quota.files,
                 });
                 node.keeps_versions = record.keeps_versions;
+                node.keep_ms = record.keep_ms;
                 node.bucket_lock = record.object_lock.map(bucket_lock_to_proto);
             }
         }

@@ -63,10 +63,10 @@ fn past(storage: &Storage, name: &str) -> Vec<(u64, i64, i64, Change)> {
         .collect()
 }
 
-fn in_newest_format(dir: &Path) -> Storage {
+/// The last format that drops a version when its successor is replaced.
+fn in_format_17(dir: &Path) -> Storage {
     let mut storage = with_servers(dir);
-    let format = encoding::FORMAT;
-    do_at(&mut storage, 1, UpkeepOp::RaiseFormat { format }.into());
+    do_at(&mut storage, 1, UpkeepOp::RaiseFormat { format: 17 }.into());
     storage
 }
 
@@ -75,7 +75,7 @@ fn in_newest_format(dir: &Path) -> Storage {
 #[test]
 fn a_name_stays_at_its_moments_and_a_stand_in_shows_that_it_is_one() {
     use Change::{Modified, Renamed, Replaced};
-    let (_dir, mut storage) = temporary(in_newest_format);
+    let (_dir, mut storage) = temporary(in_format_17);
     do_at(&mut storage, SECOND, mkdir("/d"));
     do_at(&mut storage, 2 * SECOND, touch("/f"));
     for size in 3..=5 {
@@ -95,7 +95,7 @@ fn a_name_stays_at_its_moments_and_a_stand_in_shows_that_it_is_one() {
 }
 
 #[test]
-fn versions_within_a_minute_count_as_one_except_the_last_before_the_present() {
+fn in_format_17_versions_within_a_minute_count_as_one_except_the_last_before_the_present() {
     use Change::Replaced;
     type Kept<'a> = &'a [(u64, i64, i64, Change)];
     let cases: [(&str, &[i64], Kept<'_>); 5] = [
@@ -122,7 +122,7 @@ fn versions_within_a_minute_count_as_one_except_the_last_before_the_present() {
         ),
     ];
     for (what, written, kept) in cases {
-        let (_dir, mut storage) = temporary(in_newest_format);
+        let (_dir, mut storage) = temporary(in_format_17);
         for (size, second) in (1..).zip(written) {
             // Not in the millisecond that ends the minute.
             write(&mut storage, second * SECOND + 1, "/f", size);
