@@ -24,7 +24,7 @@ impl Plan<'_> {
             target: target.clone(),
             recursive: self.selection.is_none() || step.changes_kind(),
         });
-        let keeps_owners = self.keeps_owners || self.restores();
+        let keeps_owners = self.keeps_owners || self.brings_back();
         let copy = Operation::Copy(Copy {
             from: Some(step.from.target.clone()),
             at: at.number(),
