@@ -125,7 +125,12 @@ struct Yaml;
 
 impl Format for Yaml {
     fn parse(&self, _uri: Option<&String>, text: &str) -> Result<Table, Box<dyn Error + Send + Sync>> {
-        let table: Option<Table> = serde_json::from_value(Document::new(text).value()?)?;
+        let value = Document::new(text).value()?;
+        // The error of serde would quote the text, which is a secret if somebody has named the wrong file.
+        if value.is_string() {
+            return Err("the file has text, but no keys: expected a map".into());
+        }
+        let table: Option<Table> = serde_json::from_value(value)?;
         Ok(table.unwrap_or_default())
     }
 }

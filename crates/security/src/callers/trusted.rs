@@ -61,13 +61,13 @@ impl FromStr for NetworkList {
 pub enum TrustError {
     /// Other machines can reach the server, and it has no way to tell its cluster from strangers.
     #[error(
-        "other machines can reach {address}, and this server has no way to tell them from strangers. Choose one:\n  \
-         1. Use certificates. Make them with `minfs security init` and `minfs security issue`, or set up the whole cluster \
+        "other machines can reach {address}, and this server has no way to tell them from strangers. There are two ways. \
+         First: use certificates. Make them with `minfs security init` and `minfs security issue`, or set up the whole cluster \
          with `minfs init-cluster`. A MetaServer needs security.tls: required and security.dir in config.yaml, and a \
-         DataServer needs --security-dir.\n  \
-         2. Name the networks that may come without TLS, including those of the servers. Every machine in them can read, \
+         DataServer needs --security-dir. \
+         Second: name the networks that may come without TLS, including those of the servers. Every machine in them can read, \
          change and delete all files. Give each server --trusted-networks 10.1.0.0/16 or set MINFS_TRUSTED_NETWORKS; a \
-         MetaServer also reads security.trusted_networks in config.yaml.\n\
+         MetaServer also reads security.trusted_networks in config.yaml. \
          A server that joins a cluster without TLS needs the second way. If {} should hold the data of an earlier \
          release, check that its disk is mounted. See docs/guides/security.md",
         dir.display()

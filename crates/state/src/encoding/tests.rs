@@ -265,3 +265,17 @@ fn the_digest_of_a_request_depends_on_its_user() {
         "each attempt encrypts the secret anew"
     );
 }
+
+#[test]
+fn the_bytes_of_the_later_factors_do_not_change() {
+    let erasure = Some(Erasure {
+        later_factors: 8,
+        ..Erasure::new("4+2".parse().unwrap(), 3)
+    });
+    // 1 scheme, 2 replication, 3 later_factors
+    assert_eq!(
+        erasure_to_proto(erasure).encode_to_vec(),
+        b"\x08\x42\x10\x03\x18\x08"
+    );
+    assert_eq!(erasure_from_proto(erasure_to_proto(erasure)).unwrap(), erasure);
+}

@@ -96,10 +96,8 @@ pub(crate) fn move_shard<T: Tables>(
 #[cfg(test)]
 mod tests {
     use minfs_proto::ids::BlockId;
-    use prost::Message;
 
     use super::*;
-    use crate::encoding::{erasure_from_proto, erasure_to_proto};
 
     /// Returns the setting after blocks were erasure-coded under the default 4, when it had been chosen under 3.
     fn after_a_new_default(format: u32) -> Erasure {
@@ -127,16 +125,5 @@ mod tests {
             |format| Vec::from_iter((1..=32).filter(|it| after_a_new_default(format).covers(*it, 2)));
         assert_eq!(covered(WITH_CODED_FACTORS), [2, 3, 4]);
         assert_eq!(covered(WITH_CODED_FACTORS - 1), [2, 3]);
-    }
-
-    #[test]
-    fn the_bytes_of_the_later_factors_do_not_change() {
-        let erasure = Some(after_a_new_default(WITH_CODED_FACTORS));
-        // 1 scheme, 2 replication, 3 later_factors
-        assert_eq!(
-            erasure_to_proto(erasure).encode_to_vec(),
-            b"\x08\x42\x10\x03\x18\x08"
-        );
-        assert_eq!(erasure_from_proto(erasure_to_proto(erasure)).unwrap(), erasure);
     }
 }

@@ -24,7 +24,7 @@ use crate::domain::history::change_versions::{store, what_stays};
 use crate::domain::history::inode_names::unlinked;
 use crate::domain::history::past::{ChangeContext, has_versions, keep_as_it_was, replace, retire_as};
 use crate::domain::history::thinning::is_unseen;
-use crate::domain::names::carry::{Operation, carry, drop_false_approval, inherit_group};
+use crate::domain::names::carry::{Operation, carry, drop_false_approval, inherit_group, review_approval};
 use crate::domain::names::inodes::{Revision, check_other_names, spread};
 use crate::domain::names::namespace::set_attributes_of;
 use crate::domain::state::{
@@ -254,7 +254,15 @@ pub(crate) fn next_version<T: ReadTables>(
     entry.set_mtime(change.mtime_ms.map_or(context.time, Time::of_ms));
     match (old, successor) {
         (None, _) => inherit_group(tables, context, place.directory, &mut entry, change)?,
-        (Some(_), Successor::New(_, operation)) => carry(context, &mut entry.attributes, operation),
+        (Some(_), Successor::New(_, operation)) => {
+            carry(context, &mut entry.attributes, operation);
+            review_approval(
+                tables,
+                context,
+                (place.directory, &place.name),
+                &mut entry.attributes,
+            )?;
+        }
         (Some(_), Successor::Rewritten | Successor::Modified) => {}
     }
     allowed!(set_attributes_of(&mut entry, change));

@@ -53,7 +53,7 @@ use crate::domain::blocks::replication;
 use crate::domain::command::{AllocationPlan, Applied, Handle, Outcome, Refusal, Source, Write};
 use crate::domain::formats::WITH_STEADY_WRITES;
 use crate::domain::history::past::ChangeContext;
-use crate::domain::names::carry::{Operation, carry, remove};
+use crate::domain::names::carry::{Operation, carry, remove, review_approval};
 use crate::domain::names::inodes::{ResolvedHandle, Revision, resolve, revise};
 use crate::domain::state::{
     Checksums, Entry, EntryKind, OpenWrite, Piece, Right, Stamp, Totals, UsedRun, WriteState,
@@ -227,6 +227,7 @@ fn write_or_refuse<T: Tables>(
         // These attributes are removed in every format. In newer formats, `carry` removes more.
         remove(&mut entry.attributes, &["content", "version"], &[PART_SIZES]);
         carry(context, &mut entry.attributes, Operation::Edit);
+        review_approval(tables, context, found.place(), &mut entry.attributes)?;
     }
     if revision != Revision::Rewrite && write.truncate == Some(0) {
         carry(context, &mut entry.attributes, Operation::Overwrite);

@@ -124,19 +124,18 @@ fn bucket_of_acl<T: ReadTables>(
     Ok(None)
 }
 
-/// Removes the attribute [`APPROVED_ACL`] if `change` has set it, unless the caller administers the bucket for which the
-/// ACL was set. The change is not refused, because programs that copy or restore a file send all its attributes.
-pub(crate) fn drop_false_approval<T: ReadTables>(
+/// Removes the attribute [`APPROVED_ACL`], unless the caller administers the bucket for which the ACL was set. So what a
+/// mere writer stores or restores at a public key is private.
+pub(crate) fn review_approval<T: ReadTables>(
     tables: &T,
     context: ChangeContext<'_>,
     (directory, name): (InodeId, &str),
     attributes: &mut Attributes,
-    change: &AttributeChange,
 ) -> Result<(), T::Error> {
     if context.format < WITH_APPROVED_ACLS {
         return Ok(());
     }
-    let Some(Some(acl)) = change.extended.get(APPROVED_ACL) else {
+    let Some(acl) = attributes.extended.get(APPROVED_ACL) else {
         return Ok(());
     };
     let to_administer = context.access.to(Right::Administer);
@@ -148,6 +147,21 @@ pub(crate) fn drop_false_approval<T: ReadTables>(
         attributes.extended.remove(APPROVED_ACL);
     }
     Ok(())
+}
+
+/// Calls [`review_approval`] if `change` has set the approval. The change is not refused, because programs that copy a
+/// file send all its attributes.
+pub(crate) fn drop_false_approval<T: ReadTables>(
+    tables: &T,
+    context: ChangeContext<'_>,
+    place: (InodeId, &str),
+    attributes: &mut Attributes,
+    change: &AttributeChange,
+) -> Result<(), T::Error> {
+    if !change.extended.contains_key(APPROVED_ACL) {
+        return Ok(());
+    }
+    review_approval(tables, context, place, attributes)
 }
 
 /// Drops the S3 ACL of a renamed bucket if the bucket has a policy. The policy refers to the old bucket name, so its

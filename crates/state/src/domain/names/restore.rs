@@ -41,7 +41,7 @@ use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
 use minfs_proto::objects::object_keys::{IMPLICIT, LIFECYCLE, RESTORING, VERSION_MOMENTS, VERSIONING};
 
-use super::carry::{Operation, carry, give_to_caller};
+use super::carry::{Operation, carry, give_to_caller, review_approval};
 use crate::domain::access::rights::{Access, real_path};
 use crate::domain::blocks::pieces::add_references;
 use crate::domain::blocks::replicas::discard_open_writes;
@@ -247,6 +247,7 @@ fn put_copy<T: Tables>(
             Operation::Copy
         },
     );
+    review_approval(tables, context, (directory, &name), &mut copy.attributes)?;
     copy.attributes.created = context.created();
     copy.attributes.author = context.author();
     if copy.is_directory() {

@@ -3,6 +3,7 @@
 use minfs_proto::objects::object_keys::{APPROVED_ACL, acl_place};
 
 use super::users::{by, subject, with_users};
+use crate::domain::access::rights::ADMIN;
 use crate::domain::formats::WITH_APPROVED_ACLS;
 use crate::storage::tests::*;
 
@@ -44,6 +45,25 @@ fn only_the_administrator_of_its_bucket_approves_an_acl() {
     }
     apply_op(&mut storage, copy("/b/new", Stamp::PRESENT, "/b/copy")).unwrap();
     assert!(!is_approved(&storage, "/b/copy"));
+}
+
+#[test]
+fn what_a_writer_stores_or_restores_at_a_public_key_is_private() {
+    let (_dir, mut storage) = temporary(with_users);
+    for user in [ADMIN, "anna"] {
+        let name = format!("by-{user}");
+        let raw = format!("/a/{name}");
+        let create = create_with(&raw, NewKind::File, approval(&storage, "a", &name));
+        apply_op(&mut storage, create.clone()).unwrap();
+        apply_op(&mut storage, remove(&raw, false)).unwrap();
+        by(&mut storage, subject(user), restore(&raw, &raw)).unwrap();
+        assert_eq!(is_approved(&storage, &raw), user == ADMIN);
+
+        apply_op(&mut storage, remove(&raw, false)).unwrap();
+        apply_op(&mut storage, create).unwrap();
+        by(&mut storage, subject(user), put(&raw, b"other", &[1, 2])).unwrap();
+        assert_eq!(is_approved(&storage, &raw), user == ADMIN);
+    }
 }
 
 #[test]
