@@ -15,9 +15,11 @@ use crate::{Kind, Moment, Node};
 const LITTER: [&str; 4] = [".DS_Store", "Thumbs.db", "desktop.ini", ".directory"];
 
 /// The endings of files that a program removes as the last step of a write. If one came back, it could undo that write.
-const TEMPORARY: [&str; 9] = [
-    "-journal", "-wal", "-shm", ".lock", ".lck", "#", ".tmp", ".swp", ".swx",
-];
+const JOURNALS: [&str; 3] = ["-journal", "-wal", "-shm"];
+
+/// The endings of locks and scratch files. Lasting files such as `Cargo.lock` have them, too, so a file counts as temporary
+/// only if the burst that has deleted it has also created it.
+const TEMPORARY: [&str; 6] = [".lock", ".lck", "#", ".tmp", ".swp", ".swx"];
 
 /// Where the history of a path leads a restore.
 #[derive(Debug, PartialEq)]
@@ -190,13 +192,14 @@ fn add_deleted_before(
             continue;
         };
         let is_inside = change == Change::Renamed && moved.contains(&(last.inode, until));
-        let is_temporary = TEMPORARY.iter().any(|ending| last.path.ends_with(ending));
-        if until <= began.number() || until > refill.at.number() || is_inside || is_temporary {
-            continue;
-        }
         let is_older = stays
             .iter()
             .any(|stay| (stay.since..stay.until()).contains(&began.number()));
+        let ends_with = |endings: &[&str]| endings.iter().any(|ending| last.path.ends_with(ending));
+        let is_temporary = ends_with(&JOURNALS) || !is_older && ends_with(&TEMPORARY);
+        if until <= began.number() || until > refill.at.number() || is_inside || is_temporary {
+            continue;
+        }
         let from = if until > written.number() {
             written.number().max(last.since).max(last.version)
         } else if !is_older {
@@ -272,6 +275,13 @@ mod tests {
         ];
         let refill = refill(&history(&lines)).unwrap();
         assert_eq!((refill.at.unix_ms(), added(&refill)), (9019, vec!["/a"]));
+    }
+
+    #[test]
+    fn a_lasting_file_with_the_name_of_a_lock_comes_back() {
+        let lines = ["/ 1 a 9030 a", "/Cargo.lock 10 a 9000 a", "/b 9010 a 9020 a"];
+        let refill = refill(&history(&lines)).unwrap();
+        assert_eq!(added(&refill), ["/Cargo.lock"]);
     }
 
     #[test]
