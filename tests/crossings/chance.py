@@ -169,7 +169,7 @@ def set_property(world):
     path = pick(world, world.tree.files())
     door, bucket, chance = pick(world, world.doors("call", path)), world.tree.bucket(path), world.dice.random()
     if chance < 0.5 and not bucket.ownership:
-        files.set_acl(world, door, path, is_public=not world.tree.has_acl(path, world.tree[path]))
+        files.set_acl(world, door, path, is_public=door.user != WRITER and not world.tree.has_acl(path, world.tree[path]))
     elif chance > 0.75 and bucket.has_lock:
         files.retain(world, door, path)
     else:

@@ -48,9 +48,10 @@ def overwrite(world, door, path):
     if isinstance(door, S3):
         return put(world, door, path)
     content = world.content()
+    private = {"acl": None} if door.user == WRITER else {}
     # A mount truncates first.
     halfway = {path: [overwritten(world, path, b"", modified=ANY, lock=ANY)[path]]} if isinstance(door, Mount) else None
-    what, changes = f"{door}: overwrite {path} with {len(content)} bytes", overwritten(world, path, content)
+    what, changes = f"{door}: overwrite {path} with {len(content)} bytes", overwritten(world, path, content, **private)
     return world.step(what, lambda: door.overwrite(path, content), changes, halfway=halfway, versions={path: 1})
 
 
@@ -60,7 +61,7 @@ def put(world, door, path, chance=0.5, in_parts=None):
     in_parts = dice.random() < 0.2 if in_parts is None else in_parts
     headers = {"ContentType": f"text/{word}", "CacheControl": word, "ContentDisposition": f"inline; filename={word}"}
     headers, metadata, tags = (it if dice.random() < chance else {} for it in (headers, {"word": word}, {"word": word}))
-    is_public = dice.random() < chance and not world.tree.bucket(path).ownership
+    is_public = dice.random() < chance and not world.tree.bucket(path).ownership and door.user != WRITER
     sent = headers | {"Metadata": metadata} | ({"Tagging": urlencode(tags)} if tags else {})
     sent |= {"ACL": "public-read"} if is_public else {}
     stored = {
@@ -120,6 +121,9 @@ def copy(world, door, source, path):
     for old, node in world.tree.below(source).items():
         new = path + old.removeprefix(source)
         changes[new] = carry(world, node, "copy", new) if isinstance(node, File) else copy_of_folder(node)
+        if door.user == WRITER:
+            # The copy is the writer's own, unless it replaces something or inherits a group.
+            changes[new] = replace(changes[new], uid=ANY, gid=ANY, mode=ANY)
     if isinstance(door, S3):
         # `CopyObject` is a put of what S3 knows. The rest is that of the file which it replaces, or of a new one.
         file = overwritten(world, path, b"")[path]

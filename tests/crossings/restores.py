@@ -59,12 +59,14 @@ def changes_of(world, door, top, moment, deletes):
     return {path: node for path, node in changes.items() if node != world.tree.get(path)}
 
 
-def learn_acls(world, changes):
-    """An ACL has ended if its folder was renamed, unless a restore has made a copy of that folder. The model cannot tell which."""
+def learn_acls(world, door, changes):
+    """An ACL has ended if its folder was renamed, unless a restore has made a copy of that folder. It has also ended if the
+    writer has restored its file, unless the folder has come back untouched. The model cannot tell which."""
     tree = Tree(world.tree)
     tree.apply(changes)
     for path, file in changes.items():
-        if isinstance(file, File) and file.acl and file.acl.number < world.last_folder_rename and not tree.bucket(path).block:
+        is_unknown = isinstance(file, File) and file.acl and (file.acl.number < world.last_folder_rename or door.user == WRITER)
+        if is_unknown and not tree.bucket(path).block:
             if tree.has_acl(path, replace(file, acl=replace(file.acl, has_ended=False))):
                 has_ended = "AllUsers" not in str(world.site.s3.call("get_object_acl", path)["Grants"])
                 changes[path] = replace(file, acl=replace(file.acl, has_ended=has_ended))
@@ -98,7 +100,7 @@ def restore(world, door, top, name, deletes, again=True):
 
     def action():
         door.restore(top, name, deletes)
-        learn_acls(world, changes)
+        learn_acls(world, door, changes)
 
     what = f"{door}: restore {top} at {name}, and {'delete' if deletes else 'keep'} what was added"
     may = "quota" if world.may_be_full([top]) else None
@@ -128,6 +130,6 @@ def delete_and_undo(world, door, path, meanwhile=None):
 
     def action():
         undo()
-        learn_acls(world, changes)
+        learn_acls(world, door, changes)
 
     world.step(f"{door}: undo the delete of {path}", action, changes, refusal_of(world, door, changes), may, partly)

@@ -171,9 +171,10 @@ def undo_works_after(anna, saves):
         name = f"{number}.txt"
         anna(f"echo spoilt >spoilt; cd projects; echo older >{name}; echo good >{name}; F={name}; {save}")
         assert "spoilt" in stored(f"/projects/{name}"), save
-        for expected in ("good", "spoilt"):
-            anna(f"minfs restore /projects/{name}")
-            assert expected in anna(f"cat projects/{name}"), (save, anna(f"minfs log /projects/{name}"))
+        report = json.loads(anna(f"minfs --json restore /projects/{name} 2>/dev/null"))
+        assert "good" in anna(f"cat projects/{name}"), (save, anna(f"minfs log /projects/{name}"))
+        anna(report["reverse"])
+        assert "spoilt" in anna(f"cat projects/{name}"), (save, anna(f"minfs log /projects/{name}"))
 
 
 def test_undo_brings_back_the_previous_content():

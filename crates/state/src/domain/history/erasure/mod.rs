@@ -3,7 +3,7 @@
 //! The history is indexed by directory and name, so `DeleteForever` reaches only one name in the present directory. A
 //! [`Search`] finds the rest, and plans an `ErasePast` for each entry:
 //!
-//! - the entries of the path in deleted directories ([`places`]);
+//! - the entries of the path in deleted directories (`places`);
 //! - the entries that the erased files had under their former names.
 //!
 //! What is not the path's own is never erased: a directory that lives elsewhere, a later name, a hard link or a copy. The
