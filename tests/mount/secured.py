@@ -79,6 +79,31 @@ def a_personal_mount_calls_writable_what_its_user_may_write(a, b):
 
 
 @check
+def a_new_file_in_a_personal_mount_belongs_to_the_user_of_the_cluster(a, b):
+    def ids(name):
+        found = (b / name).lstat()
+        return found.st_uid, found.st_gid
+
+    need_root()
+    (a / "team").mkdir()
+    os.chown(a / "team", -1, 4242)
+    (a / "team").chmod(0o2777)
+    anna = ["--security-dir", CERTIFICATES / "anna"]
+    minfs("user", "grant", "anna", "write", remote(a))
+    minfs(*anna, "mkdir", remote(a / "by-command"))
+    with Mount(*anna, "-o", "personal", remote(a)) as mount:
+        for name in ("file", "team/file"):
+            (mount.path / name).write_text("text")
+        (mount.path / "directory").mkdir()
+        (mount.path / "link").symlink_to("file")
+        os.mkfifo(mount.path / "fifo")
+    minfs("user", "revoke", "anna", remote(a))
+    uid, gid = ids("by-command")
+    assert uid != 0 and {ids(name) for name in ("file", "directory", "link", "fifo")} == {(uid, gid)}
+    assert ids("team/file") == (uid, 4242)
+
+
+@check
 def a_personal_mount_changes_the_mode_of_its_root_or_refuses(a, b):
     def modes():
         return [stat.S_IMODE(path.stat().st_mode) for path in (mount.path, b)]

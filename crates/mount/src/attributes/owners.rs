@@ -4,7 +4,7 @@
 //! - `map_root` shows the files of uid 0, which the cluster's administrator has, as owned by the mounting account.
 //! - `personal` shows every file as owned by one account, because colleagues have different uids on their machines. The
 //!   mount's root gets the mode 0700, with which the kernel keeps all other accounts out. After a `chmod` through the
-//!   mount, the root shows its stored mode, as far as that lets nobody in.
+//!   mount, the root shows its stored mode, as far as that lets nobody in. New files belong to the mount's cluster user.
 //!
 //! Root mounts the entries in `/etc/fstab`, so those name the account: `map_root=UID` or `personal=ACCOUNT`.
 

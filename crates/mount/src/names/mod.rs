@@ -20,7 +20,7 @@ use crate::attributes::metadata::Changes;
 use crate::attributes::{SETGID, acl, attr_of, now, set_written};
 use crate::errno::Result;
 use crate::file::{RefreshReason, has};
-use crate::fs::Fs;
+use crate::fs::{Fs, has_user};
 use crate::inodes::{Address, ChildName, InodeKind};
 use crate::leases::{Effect, Name};
 use crate::names::past::PAST;
@@ -48,16 +48,6 @@ pub(crate) fn new_node(kind: FileType, mode: Mode, owner: Owner) -> Node {
         uid: owner.uid,
         gid: owner.gid,
         ..Node::default()
-    }
-}
-
-fn attributes_of(node: &Node) -> AttributeChange {
-    AttributeChange {
-        mode: Some(node.mode),
-        uid: Some(node.uid),
-        gid: Some(node.gid),
-        set_extended: node.extended.clone(),
-        ..AttributeChange::default()
     }
 }
 
@@ -130,18 +120,33 @@ impl Fs {
         attr
     }
 
-    /// Sets the timestamps of a new `node`, and applies its directory's default ACL and setgid bit.
-    async fn inherit(&self, parent: &Address, node: &mut Node, umask: u32) -> Result<Time> {
+    /// Returns the attributes with which the new `node` is created. The ids of a personal mount's account mean nothing on
+    /// other machines. So they are left out, and the servers use those of the mount's user.
+    fn attributes_of(&self, node: &Node, inherits_group: bool) -> AttributeChange {
+        let has_local_ids = !(self.owners.is_personal() && has_user(self.transfers.client()));
+        AttributeChange {
+            mode: Some(node.mode),
+            uid: has_local_ids.then_some(node.uid),
+            gid: (has_local_ids || inherits_group).then_some(node.gid),
+            set_extended: node.extended.clone(),
+            ..AttributeChange::default()
+        }
+    }
+
+    /// Sets the timestamps of a new `node`, and applies its directory's default ACL and setgid bit. Returns the time, and
+    /// whether the node has got the directory's group.
+    async fn inherit(&self, parent: &Address, node: &mut Node, umask: u32) -> Result<(Time, bool)> {
         let above = self.stat(parent).await?;
         acl::inherit(node, &above, umask);
-        if above.mode & SETGID != 0 {
+        let inherits_group = above.mode & SETGID != 0;
+        if inherits_group {
             node.gid = above.gid;
             node.mode |= if node.kind() == Kind::Directory { SETGID } else { 0 };
         }
         let time = now();
         set_written(node, time);
         (node.atime, node.created) = (Some(time), Some(time));
-        Ok(time)
+        Ok((time, inherits_group))
     }
 
     /// Creates a file, directory, symbolic link or special file under the name `place`. Returns the attributes for the
@@ -157,10 +162,10 @@ impl Fs {
         if node.link_to.len() > MAX_PATH_BYTES {
             return Err(Errno::ENAMETOOLONG);
         }
-        let time = self.inherit(&parent, &mut node, umask).await?;
+        let (time, inherits_group) = self.inherit(&parent, &mut node, umask).await?;
         node.extended.extend(place.attribute());
         let target = Some(parent.child(&place.name));
-        let attributes = Some(attributes_of(&node));
+        let attributes = Some(self.attributes_of(&node, inherits_group));
         let operation = match node.special() {
             Special::None => Operation::Create(Create {
                 target,
@@ -194,10 +199,10 @@ impl Fs {
         flags: i32,
     ) -> Result<(FileAttr, u64)> {
         let parent = self.present(directory)?;
-        let time = self.inherit(&parent, &mut node, umask).await?;
+        let (time, inherits_group) = self.inherit(&parent, &mut node, umask).await?;
         let create = Operation::CreateUnnamed(CreateUnnamed {
             target: Some(parent.child(UNNAMED)),
-            attributes: Some(attributes_of(&node)),
+            attributes: Some(self.attributes_of(&node, inherits_group)),
         });
         (node.inode, node.links) = match self
             .sessions
@@ -352,7 +357,7 @@ impl Fs {
                 let mut device = new_node(FileType::RegularFile, Mode::empty(), owner);
                 device.extended.extend(from.attribute());
                 let replaces = replace == Replace::Yes;
-                let attributes = Some(attributes_of(&device));
+                let attributes = Some(self.attributes_of(&device, false));
                 (
                     Operation::RenameWhiteout(RenameWhiteout {
                         from: at,
