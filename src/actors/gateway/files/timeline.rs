@@ -159,7 +159,7 @@ fn version(
         since: span.since.0,
         at: moment_to_proto(at),
         directory: span.directory.0,
-        is_expired: span.entry.size > 0 && span.entry.is_file() && span.entry.pieces().is_empty(),
+        is_expired: span.entry.is_shed(),
         ..v1::Version::default()
     };
     if let Some(end) = &span.end {
