@@ -140,7 +140,7 @@ impl Stay {
 
 /// Returns the user's name in `caller`, which has the form of `Version::caller`. A client without a name has acted with
 /// the rights of the administrator, and its new entries have no author either.
-fn user_of(caller: &str) -> &str {
+pub fn user_of(caller: &str) -> &str {
     match caller.rsplit_once('@') {
         Some((user, address)) if address.parse::<IpAddr>().is_ok() => user,
         _ if caller.is_empty() || caller.parse::<IpAddr>().is_ok() => ADMIN,

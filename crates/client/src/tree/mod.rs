@@ -65,7 +65,7 @@ mod walk;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use self::changes::{Burst, Changes, Effect, Event, PAUSE_MS};
+pub use self::changes::{Burst, Changes, Effect, Event, PAUSE_MS, user_of};
 pub use self::listing::{Listing, Next, Pair, Since, is_folder};
 pub use self::restore::{Alternative, Prepared, Restore, Spared};
 use self::selection::{Selected, Selection};

@@ -1,11 +1,11 @@
 //! `minfs log` shows the history of a path, and `minfs snapshot` manages snapshots.
 
 use std::cmp::Reverse;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 
 use clap::{Args, Subcommand};
 use minfs_client::proto::v1::Change;
-use minfs_client::tree::{Burst, Changes, is_folder};
+use minfs_client::tree::{Burst, Changes, is_folder, user_of};
 use minfs_client::{Client, Kind, Moment, Version};
 use minfs_daemon::settings::times::is_never_a_name;
 use serde_json::{Value, json};
@@ -47,12 +47,26 @@ struct Event {
     remark: String,
 }
 
+/// Returns the stamp at which `version` was written. For a stand-in, that is later than the end of its predecessor.
+fn written_at(version: &Version) -> u64 {
+    let stamp = version.node.as_ref().map_or(0, |node| node.version);
+    stamp.max(version.since)
+}
+
+/// Returns whether `after` was written in several steps by the user who replaced `before`. A program in a mount first
+/// truncates a file and then writes it, which is one save.
+fn is_saved_in_steps(before: &Version, after: &Version) -> bool {
+    before.ended_by() == Change::Replaced
+        && written_at(after) > after.since
+        && user_of(&before.caller) == user_of(&after.author)
+}
+
 /// Converts the versions of a path into events, newest first. The end of each version is an event. A version that does
 /// not directly follow another one also gets a "new" event.
 fn events(versions: &[Version]) -> Vec<Event> {
     let mut events = Vec::new();
     let begun: HashMap<_, _> = versions.iter().map(|version| (version.since, version)).collect();
-    let ends: HashSet<_> = versions.iter().map(|version| version.until).collect();
+    let ended: HashMap<_, _> = versions.iter().map(|version| (version.until, version)).collect();
     for version in versions {
         let event = |at, what, caller: &str, shown: &Version| {
             let node = shown.node.clone().unwrap_or_default();
@@ -72,21 +86,21 @@ fn events(versions: &[Version]) -> Vec<Event> {
                 remark: remarks.join("; "),
             }
         };
-        // A stand-in was written later than the change that ended its predecessor.
-        let written = version
-            .node
-            .as_ref()
-            .map_or(0, |node| node.version)
-            .max(version.since);
-        if !ends.contains(&version.since) {
-            events.push(event(written, "new", &version.author, version));
-        } else if written > version.since {
-            events.push(event(written, "replaced", &version.author, version));
+        let written = written_at(version);
+        match ended.get(&version.since) {
+            None => events.push(event(written, "new", &version.author, version)),
+            Some(before) if written > version.since && !is_saved_in_steps(before, version) => {
+                events.push(event(written, "replaced", &version.author, version));
+            }
+            Some(_) => {}
         }
         if version.until != 0 {
-            let after = begun.get(&version.until).copied().unwrap_or(version);
+            let after = begun.get(&version.until).copied();
+            let at = after
+                .filter(|after| is_saved_in_steps(version, after))
+                .map_or(version.until, written_at);
             let what = change_name(version.ended_by());
-            events.push(event(version.until, what, &version.caller, after));
+            events.push(event(at, what, &version.caller, after.unwrap_or(version)));
         }
     }
     events.sort_by_key(|event| Reverse(event.at.number()));
@@ -266,5 +280,48 @@ impl Snapshot {
             }
         }
         Ok(Exit::Ok)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use minfs_client::Node;
+
+    use super::*;
+
+    fn version(author: &str, [since, written, until]: [u64; 3], caller: &str) -> Version {
+        let node = Node {
+            version: written,
+            ..Node::default()
+        };
+        Version {
+            node: Some(node),
+            author: author.to_owned(),
+            since,
+            until,
+            ended_by: Change::Replaced.into(),
+            caller: caller.to_owned(),
+            ..Version::default()
+        }
+    }
+
+    #[test]
+    fn a_save_in_several_steps_is_one_event() {
+        let events = events(&[
+            version("anna", [10, 11, 20], "anna@127.0.0.1"),
+            version("anna", [20, 21, 30], "bert@127.0.0.1"),
+            // The save of bert was thinned out.
+            version("anna", [30, 40, 0], ""),
+        ]);
+        let found = events.iter().map(|it| (it.at.number(), it.caller.as_str()));
+        assert_eq!(
+            Vec::from_iter(found),
+            [
+                (40, "anna"),
+                (30, "bert@127.0.0.1"),
+                (21, "anna@127.0.0.1"),
+                (11, "anna")
+            ]
+        );
     }
 }
