@@ -236,6 +236,27 @@ async fn hard_links_come_back_as_one_file() {
 }
 
 #[tokio::test]
+async fn a_restore_of_a_directory_changes_no_hard_link_outside_it() {
+    let scene = TestEnv::unused();
+    scene.run(&["mkdir /d /other", "put /d/a good"]).await;
+    for to in ["/d/b", "/other/c"] {
+        let file = Some(Handle {
+            target: Some("/d/a".into()),
+            inode: scene.cluster.node("/d/a").inode,
+        });
+        let to = Some(to.into());
+        scene.cluster.change(vec![Operation::Link(Link { file, to })]);
+    }
+    scene
+        .run(&["snapshot create then", "truncate -s 1 /other/c"])
+        .await;
+    scene.restored(&["--at", "then", "--in-place", "/d"]).await;
+    assert_eq!(scene.cat("/d/a").await, "good");
+    assert_eq!(scene.cat("/other/c").await, "g");
+    assert_eq!(scene.cluster.node("/d/a").inode, scene.cluster.node("/d/b").inode);
+}
+
+#[tokio::test]
 async fn a_restore_names_a_folder_with_a_wider_mode() {
     let scene = TestEnv::unused();
     scene.run(&["mkdir /d", "put /d/f secret"]).await;

@@ -349,6 +349,8 @@ pub struct Plan<'a> {
     only_missing: bool,
     /// Whether a restore may undelete a directory, instead of copying it.
     undeletes: bool,
+    /// Whether the plan's path is only a part of the directory that is being restored.
+    is_part: bool,
     selection: Option<Arc<Selection>>,
 }
 
@@ -371,6 +373,7 @@ impl Plan<'_> {
             is_exact: false,
             only_missing: false,
             undeletes: true,
+            is_part: false,
             selection: None,
         }
     }

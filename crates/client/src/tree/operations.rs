@@ -61,9 +61,10 @@ impl Plan<'_> {
                 let attributes = Some(change);
                 vec![Operation::SetAttributes(SetAttributes { target, attributes })]
             }
-            // With several selected names, the write through one would change the version that guards the others.
+            // In a directory, a write through one name could change a file outside the restored path. So each name gets a
+            // copy there, and the copies are linked again at the end.
             (_, Pair::Both(then, now))
-                if is_linked_file(then, now) && self.selection.as_ref().is_none_or(|it| it.0.len() == 1) =>
+                if is_linked_file(then, now) && !self.is_part && step.to.path == self.to.path =>
             {
                 vec![write_back(step, then, now, at)]
             }

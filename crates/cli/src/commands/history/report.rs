@@ -2,7 +2,7 @@
 //!
 //! Invariant: the exit code is 0 only if the restore did all that it was asked to.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use minfs_client::tree::{Action, Alternative, Pair, Prepared, Step, Summary, is_folder};
 use minfs_client::{Error, Moment};
@@ -40,8 +40,8 @@ pub(super) struct Seen {
     parents: Vec<String>,
     /// The directories above restored entries that more Linux accounts may enter than at the restored moment.
     wider: BTreeSet<String>,
-    /// The restored files that have further hard links.
-    linked: Vec<String>,
+    /// The reverted files that have several hard links, by inode: the number of links, and the reverted ones.
+    linked: BTreeMap<u64, (u64, Vec<String>)>,
     /// The number of entries that stay although they were added after the restored moment.
     added: u64,
     has_files: bool,
@@ -82,9 +82,10 @@ impl Seen {
         if let (Action::Replace, Pair::Both(then, now)) = (effect, &step.pair)
             && !is_folder(now)
             && then.inode == now.inode
-            && now.links.is_some_and(|links| links > 1)
+            && let Some(links) = now.links.filter(|links| *links > 1)
         {
-            self.linked.push(path.clone());
+            let (_, paths) = self.linked.entry(now.inode).or_insert((links, Vec::new()));
+            paths.push(path.clone());
         }
         for above in step.and_above().skip(1).filter(|_| effect != Action::Delete) {
             if let (Action::Keep, Pair::Both(then, now)) = (above.effect(), &above.pair)
@@ -289,12 +290,18 @@ impl Report<'_> {
                 .iter()
                 .map(|path| format!("deleted before the rest: {path}")),
         );
-        notes.extend(
-            self.seen
-                .linked
-                .iter()
-                .map(|path| format!("with its other hard links: {path}")),
-        );
+        for (links, paths) in self.seen.linked.values() {
+            let others = links.saturating_sub(paths.len() as u64);
+            let Some(path) = paths.first().filter(|_| others > 0) else {
+                continue;
+            };
+            let others = counted(others, "other hard link", "other hard links");
+            notes.push(if *path == self.seen.to {
+                format!("{path}: this also applies to its {others}")
+            } else {
+                format!("{path}: separated from {others}, whose content stays as it is")
+            });
+        }
         let spared = prepared.spared.iter().filter(|spared| !spared.is_conflict);
         notes.extend(spared.map(|spared| format!("{}: {}", spared.path, spared.why)));
         notes.extend(

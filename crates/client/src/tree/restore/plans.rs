@@ -40,6 +40,7 @@ impl Prepared {
         plan.selection = selection.map(Into::into);
         plan.tries = is_main;
         plan.undeletes = is_main;
+        plan.is_part = !below.is_empty();
         if restore.verifies {
             plan.verify_for = Duration::MAX;
         }
