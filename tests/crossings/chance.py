@@ -145,6 +145,10 @@ def restore(world):
     moment = world.snapshots[name]
     changed = [path for path in sorted(moment) if moment.below(path) != world.tree.below(path)]
     path = pick(world, filter(is_bucket, changed) if world.dice.random() < 0.5 else changed)
+    bucket = bucket_of(path)
+    if bucket not in world.tree and any(feature in world.features for feature in ("versioning", "lock", "quota")):
+        # A deleted bucket with such settings must be restored before anything in it.
+        path = bucket
     doors = world.doors("restore") if world.has_left_the_writer else world.doors("restore", path)
     restores.restore(world, pick(world, doors), path, name, deletes=world.dice.random() < 0.6)
 

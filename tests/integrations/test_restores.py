@@ -156,6 +156,7 @@ class Restores(unittest.TestCase):
         site.minfs("rm", "-r", "/files")
         site.minfs("restore", "--to", "/copy", "/files")
         self.assertFalse(is_public("copy"))
+        self.assertIn(b"`minfs restore /files`", site.attempt("restore", "/files/a").stderr)
         site.minfs("restore", "/files")
         self.assertTrue(is_public("files"))
         self.assertTrue(s3.get_public_access_block(Bucket="files")["PublicAccessBlockConfiguration"]["BlockPublicPolicy"])

@@ -257,6 +257,26 @@ async fn a_restore_of_a_directory_changes_no_hard_link_outside_it() {
 }
 
 #[tokio::test]
+async fn a_restore_of_one_file_does_not_cost_its_deleted_folder_the_quota() {
+    let scene = TestEnv::unused();
+    scene
+        .run(&["mkdir -p /top/d", "quota /top/d --bytes 100", "put /top/d/f text"])
+        .await;
+    for deleted in ["/top/d", "/top"] {
+        scene.run(&[&format!("rm -r {deleted}")]).await;
+        let (exit, refused) = scene.json(&["restore", "/top/d/f"]).await;
+        assert_eq!(exit, Exit::Mistake, "{refused}");
+        let message = refused["error"]["message"].as_str().unwrap();
+        assert!(
+            message.contains(&format!("`minfs restore {deleted}`")),
+            "{message}"
+        );
+        scene.restored(&[deleted]).await;
+        assert_eq!(scene.json(&["stat", "/top/d"]).await.1["quota"]["bytes"], 100);
+    }
+}
+
+#[tokio::test]
 async fn a_restore_names_a_folder_with_a_wider_mode() {
     let scene = TestEnv::unused();
     scene.run(&["mkdir /d", "put /d/f secret"]).await;

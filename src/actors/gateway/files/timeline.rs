@@ -166,11 +166,16 @@ fn version(
         version.until = end.at.0;
         version.set_ended_by(change_to_proto(end.change));
     }
+    let mut quota = None;
     if visibility == Visibility::Whole {
         version.author.clone_from(&span.entry.attributes.author);
         if let Some(end) = span.end {
             if span.entry.is_directory() && end.change == Change::Deleted {
                 version.deleted_files = deleted_files(view, span.entry.inode, end.at)?;
+                quota = view.directory(span.entry.inode)?.map(|record| v1::Quota {
+                    bytes: record.quota.bytes,
+                    files: record.quota.files,
+                });
             }
             version.caller = end.caller;
             version.is_interim = end.is_interim;
@@ -188,6 +193,11 @@ fn version(
             });
         }
     }
-    version.node = Some(visible_node(view, now_ms, visibility, span.name, span.entry, at)?);
+    let mut node = visible_node(view, now_ms, visibility, span.name, span.entry, at)?;
+    // A restore needs to know that a copy of a deleted directory would lack its quota.
+    if quota.is_some_and(|quota| quota != v1::Quota::default()) {
+        node.quota = quota;
+    }
+    version.node = Some(node);
     Ok(version)
 }

@@ -7,6 +7,7 @@ impl Run<'_> {
     pub(super) async fn parents(&mut self) -> Result<Option<Arc<Step>>> {
         let whole = self.plan.to.path.as_str();
         let mut above = None;
+        let mut is_checked = !self.plan.undeletes;
         // Looking up the full path has already made mounts commit the changes that affect it. So these lookups need not
         // wait for the mounts' other queued changes.
         let source = self.source.lagging();
@@ -48,6 +49,10 @@ impl Run<'_> {
                 ..self.step(former.into(), path.into(), pair, above, None)
             };
             if action == Action::Create {
+                if !is_checked {
+                    self.check_settings(path).await?;
+                    is_checked = true;
+                }
                 if self.trial.is_none() {
                     self.make_parent(&step).await?;
                 }
@@ -56,6 +61,45 @@ impl Run<'_> {
             above = Some(Arc::new(step));
         }
         Ok(above)
+    }
+
+    /// Refuses to recreate the missing ancestor `top` if that would put a copy in the place of a deleted directory with S3
+    /// versions or a quota. The copy would have neither, and would keep a later restore from bringing them back.
+    async fn check_settings(&self, top: &str) -> Result<()> {
+        let whole = self.plan.to.path.as_str();
+        let ends = Vec::from_iter(whole.match_indices('/').map(|(end, _)| end));
+        for end in ends {
+            if end < top.len() {
+                continue;
+            }
+            let path = &whole[..end];
+            let last = match self.present.timeline(path.into(), 1).await {
+                Ok(mut versions) => versions.pop(),
+                Err(error @ Error::Unavailable(_)) => return Err(error),
+                Err(_) => None,
+            };
+            let deleted = last.filter(|last| last.until != 0 && last.ended_by() == Change::Deleted);
+            let Some(folder) = deleted.and_then(|last| last.node).filter(is_folder) else {
+                continue;
+            };
+            let lost = if folder.extended.contains_key(VERSIONING) {
+                "its S3 versions and any object lock"
+            } else if folder.quota.is_some() {
+                "its quota"
+            } else {
+                continue;
+            };
+            let is_plain = |letter: char| letter.is_alphanumeric() || "/._-".contains(letter);
+            let quoted = if top.chars().all(is_plain) {
+                top.to_owned()
+            } else {
+                format!("'{}'", top.replace('\'', r"'\''"))
+            };
+            return Err(Error::FailedPrecondition(format!(
+                "{path} was deleted, too, and would come back without {lost}: run `minfs restore {quoted}` first, or put a copy elsewhere with --to"
+            )));
+        }
+        Ok(())
     }
 
     async fn make_parent(&self, step: &Step) -> Result<()> {
