@@ -106,8 +106,8 @@ async fn every_command_that_reads_the_past_names_a_stand_in() {
         format!("ls {file}"),
         format!("ls '{top}/sub/*0'"),
         format!("stat {file}"),
-        format!("cat {file}"),
-        format!("get {file} {local}/got"),
+        format!("cat --stand-ins {file}"),
+        format!("get --stand-ins {file} {local}/got"),
         format!("cp minfs:{file} {local}/copied"),
         format!("cp minfs:{file} minfs:/copied"),
         format!("restore {file} --to /restored"),
@@ -130,12 +130,26 @@ async fn every_command_that_reads_the_past_names_a_stand_in() {
         assert!(said.contains("for 2 more"), "{command}: {said}");
     }
 
-    assert_eq!(run(&servers, &format!("cat {file} --at {first}")).0, "two");
+    assert_eq!(
+        run(&servers, &format!("cat --stand-ins {file} --at {first}")).0,
+        "two"
+    );
+    for arguments in [
+        &["cat", "--at", &first, &file][..],
+        &["get", "--at", &first, &file, "-"],
+    ] {
+        let output = ended(minfs(&servers, arguments).spawn().unwrap(), arguments[0]);
+        assert_eq!(
+            (output.status.code(), output.stdout.len()),
+            (Some(5), 0),
+            "{output:?}"
+        );
+    }
     // A snapshot cannot bring the version back, and says so when it is created and when it is read.
     let (_, said) = run(&servers, &format!("snapshot create late --at {first}"));
     assert!(said.contains("may hold a later version"), "{said}");
     assert_eq!(
-        run(&servers, &format!("cat {file} --at late")),
+        run(&servers, &format!("cat --stand-ins {file} --at late")),
         ("two".to_owned(), note)
     );
     assert_eq!(run(&servers, "snapshot create current").1, "");

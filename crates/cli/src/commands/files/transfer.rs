@@ -160,6 +160,9 @@ pub(crate) struct Get {
     no_clobber: bool,
     #[command(flatten)]
     at: At,
+    /// Accept a later version of a file if the version of that moment was thinned out of the history
+    #[arg(long)]
+    stand_ins: bool,
     /// Absolute path
     pub(crate) remote: String,
     /// The local file, pipe or device to write to, a directory to download into, or - for the standard output
@@ -171,6 +174,9 @@ impl Get {
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let client = self.at.client(client).await?;
         let remotes = glob::expand(&client, std::slice::from_ref(&self.remote)).await?;
+        if self.at.is_given() && !self.stand_ins {
+            refuse_stand_ins(&client, out, &remotes).await?;
+        }
         let files = self.blocks.files(&client);
         if self.local.as_os_str() == "-" || is_output(&self.local) {
             return print_content(&files, out, &remotes).await;
@@ -293,6 +299,27 @@ fn file_in(directory: &LocalPath, remote: &str) -> Result<LocalPath, Error> {
     Ok(directory.join(&unescape(name_of(&clean(remote)?))))
 }
 
+/// Fails if the history has only a later version of one of the files. Other errors are left to the read itself.
+async fn refuse_stand_ins(client: &Client, out: &mut Output, paths: &[String]) -> Result<(), Failure> {
+    // The usual notice would say that the later version is used.
+    let client = client.on_stand_in(|_, _| ());
+    for path in paths {
+        let node = match client.stat(path).await {
+            Ok(node) => node,
+            Err(error @ Error::Unavailable(_)) => return Err(error.into()),
+            Err(_) => continue,
+        };
+        if let Some(later) = client.moment().stand_in(&node) {
+            let later = out.style().moment(later);
+            let why = format!(
+                "{path}: the version of that moment was thinned out; --stand-ins accepts the one of {later}"
+            );
+            return Err(Error::FailedPrecondition(why).into());
+        }
+    }
+    Ok(())
+}
+
 /// Print the content of files
 ///
 /// The checksum of a whole file can be verified only after the file has been printed. If it does not match, the exit
@@ -303,6 +330,9 @@ pub(crate) struct Cat {
     blocks: Blocks,
     #[command(flatten)]
     at: At,
+    /// Accept a later version of a file if the version of that moment was thinned out of the history
+    #[arg(long)]
+    stand_ins: bool,
     /// Absolute paths
     #[arg(required = true, value_name = "PATH")]
     pub(crate) paths: Vec<String>,
@@ -312,6 +342,9 @@ impl Cat {
     pub(crate) async fn run(&self, client: &Client, out: &mut Output) -> Result<Exit, Failure> {
         let client = self.at.client(client).await?;
         let paths = glob::expand(&client, &self.paths).await?;
+        if self.at.is_given() && !self.stand_ins {
+            refuse_stand_ins(&client, out, &paths).await?;
+        }
         print_content(&self.blocks.files(&client), out, &paths).await
     }
 }
