@@ -236,6 +236,47 @@ async fn hard_links_come_back_as_one_file() {
 }
 
 #[tokio::test]
+async fn a_restore_of_a_directory_changes_no_hard_link_outside_it() {
+    let scene = TestEnv::unused();
+    scene.run(&["mkdir /d /other", "put /d/a good"]).await;
+    for to in ["/d/b", "/other/c"] {
+        let file = Some(Handle {
+            target: Some("/d/a".into()),
+            inode: scene.cluster.node("/d/a").inode,
+        });
+        let to = Some(to.into());
+        scene.cluster.change(vec![Operation::Link(Link { file, to })]);
+    }
+    scene
+        .run(&["snapshot create then", "truncate -s 1 /other/c"])
+        .await;
+    scene.restored(&["--at", "then", "--in-place", "/d"]).await;
+    assert_eq!(scene.cat("/d/a").await, "good");
+    assert_eq!(scene.cat("/other/c").await, "g");
+    assert_eq!(scene.cluster.node("/d/a").inode, scene.cluster.node("/d/b").inode);
+}
+
+#[tokio::test]
+async fn a_restore_of_one_file_does_not_cost_its_deleted_folder_the_quota() {
+    let scene = TestEnv::unused();
+    scene
+        .run(&["mkdir -p /top/d", "quota /top/d --bytes 100", "put /top/d/f text"])
+        .await;
+    for deleted in ["/top/d", "/top"] {
+        scene.run(&[&format!("rm -r {deleted}")]).await;
+        let (exit, refused) = scene.json(&["restore", "/top/d/f"]).await;
+        assert_eq!(exit, Exit::Mistake, "{refused}");
+        let message = refused["error"]["message"].as_str().unwrap();
+        assert!(
+            message.contains(&format!("`minfs restore {deleted}`")),
+            "{message}"
+        );
+        scene.restored(&[deleted]).await;
+        assert_eq!(scene.json(&["stat", "/top/d"]).await.1["quota"]["bytes"], 100);
+    }
+}
+
+#[tokio::test]
 async fn a_restore_names_a_folder_with_a_wider_mode() {
     let scene = TestEnv::unused();
     scene.run(&["mkdir /d", "put /d/f secret"]).await;

@@ -65,7 +65,7 @@ mod walk;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use self::changes::{Burst, Changes, Effect, Event, PAUSE_MS};
+pub use self::changes::{Burst, Changes, Effect, Event, PAUSE_MS, user_of};
 pub use self::listing::{Listing, Next, Pair, Since, is_folder};
 pub use self::restore::{Alternative, Prepared, Restore, Spared};
 use self::selection::{Selected, Selection};
@@ -349,6 +349,8 @@ pub struct Plan<'a> {
     only_missing: bool,
     /// Whether a restore may undelete a directory, instead of copying it.
     undeletes: bool,
+    /// Whether the plan's path is only a part of the directory that is being restored.
+    is_part: bool,
     selection: Option<Arc<Selection>>,
 }
 
@@ -371,6 +373,7 @@ impl Plan<'_> {
             is_exact: false,
             only_missing: false,
             undeletes: true,
+            is_part: false,
             selection: None,
         }
     }
