@@ -90,6 +90,18 @@ class Moves(unittest.TestCase):
         self.site.minfs("mv", "/files", "/renamed")
         self.assertEqual(sites.code_of(self.stranger.list_objects_v2, Bucket="renamed"), "AccessDenied")
 
+    def test_a_new_user_inherits_nothing_from_a_deleted_one(self):
+        self.site.minfs("user", "add", "carl")
+        allowed = {"Effect": "Allow", "Principal": {"AWS": "carl"}, "Action": "s3:GetObject", "Resource": "arn:aws:s3:::files/pay"}
+        self.s3.put_bucket_policy(Bucket="files", Policy=json.dumps({"Version": "2012-10-17", "Statement": [allowed]}))
+        self.s3.put_object(Bucket="files", Key="shared", Body=b"text", GrantRead="id=carl")
+        self.site.minfs("user", "delete", "carl")
+        for command in (["user", "add", "carl"], ["apply", sites.saved({"users": {"carl": {}}})]):
+            self.assertIn(b"the policy of files, the ACL of files/shared", self.site.attempt(*command).stderr)
+        self.s3.delete_bucket_policy(Bucket="files")
+        self.s3.put_object_acl(Bucket="files", Key="shared", ACL="private")
+        self.site.minfs("user", "add", "carl")
+
     def test_versions_and_deleted_folders_do_not_enter_without_the_retention(self):
         self.create_vault()
         self.s3.create_bucket(Bucket="versioned")

@@ -36,6 +36,7 @@ mod handlers;
 mod http;
 pub mod import;
 mod memory;
+pub mod new_users;
 mod policy;
 pub mod presign;
 pub mod public;

@@ -377,6 +377,14 @@ impl Policy {
             .flat_map(|statement| statement.users.iter().flatten())
     }
 
+    /// Returns whether a principal names `user` in an `Allow`, or as an exception from a `Deny`.
+    pub(crate) fn favours(&self, user: &str) -> bool {
+        self.statements.iter().any(|statement| {
+            let is_named = statement.users.as_ref().is_some_and(|users| users.contains(user));
+            is_named && (statement.allows || statement.is_for_other_users)
+        })
+    }
+
     /// Returns whether the policy allows anything to everybody, without a condition that limits it to specific users or
     /// networks.
     pub(crate) fn is_public(&self) -> bool {

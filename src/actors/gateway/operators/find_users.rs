@@ -121,6 +121,10 @@ fn among_all(view: &StateView<'_>, request: &FindUsersRequest) -> Result<FindUse
             found.users.push(user);
         }
     }
+    if !request.deleted.is_empty() {
+        let retired = view.indexed(Index::RetiredUid, "", usize::MAX)?;
+        found.was_deleted = retired.iter().any(|(_, name)| *name == request.deleted);
+    }
     if !request.below.is_empty() {
         let mut paths = indexes::granted_paths(view, &request.below)?;
         let rules = view.sign_on_rules(RuleSet::Current)?.unwrap_or_default();

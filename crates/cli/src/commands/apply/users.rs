@@ -13,6 +13,7 @@ use minfs_s3::setup::ActionList;
 
 use super::file::{self, Setup};
 use super::{Action, ApplyPlan, ApplyStep};
+use crate::shared::arguments::paths::clean;
 use crate::shared::failure::Failure;
 use crate::shared::frontend::ADMINISTRATOR;
 
@@ -123,6 +124,9 @@ pub(super) async fn plan(
         let limits = of_actions(wanted, found);
         plan.leaves_open |= limits.is_err() && found.is_some();
         checked = checked.and(limits.map(|steps| own.extend(steps)));
+        if found.is_none() {
+            checked = checked.and(check_inheritance(client, setup, &wanted.name).await?);
+        }
         // A single sign-on user gets the next free uid, which the author of the file cannot foresee. Refuse a
         // collision, because both users would own the same files.
         let has_its_uid = |it: &&User| wanted.uid == Some(it.uid) && minfs_sign_on::is_person(it);
@@ -170,6 +174,27 @@ pub(super) async fn plan(
     plan.steps
         .extend(others.map(|user| step(&user.name, Change::Delete(true), true)));
     Ok(())
+}
+
+/// Checks that the new user `name` inherits no right from a deleted user. The inner error says where such rights are. A
+/// policy that the file replaces or prunes does not count.
+async fn check_inheritance(client: &Client, setup: &Setup, name: &str) -> Result<Result<(), String>, Error> {
+    let mut replaced = Vec::new();
+    for (path, wanted) in &setup.directories {
+        if let Some(bucket) = &wanted.bucket
+            && (setup.prune || bucket.policy.is_some())
+        {
+            replaced.push(path.clone());
+        }
+    }
+    // A root that is no valid path has no buckets.
+    let Ok(root) = clean(&setup.root) else {
+        return Ok(Ok(()));
+    };
+    match minfs_s3::new_users::check_name(client, &root, name, &replaced).await {
+        Err(Error::FailedPrecondition(why)) => Ok(Err(why)),
+        checked => checked.map(Ok),
+    }
 }
 
 /// Adds the steps for the file's `deleted_keys`, which need no `--prune`. `in_use` is the key that applies the file.
