@@ -148,7 +148,11 @@ class Tree(dict):
         return is_its_place and not acl.has_ended and acl.closed >= bucket.closed and not bucket.ownership
 
     def has_statement(self, effect, path):
-        return any(its == effect and is_in(path, folder) for its, folder in self.bucket(path).policy)
+        folders = [folder for its, folder in self.bucket(path).policy if its == effect]
+        if effect == "Deny":
+            # It follows a renamed bucket.
+            folders = [bucket_of(path) + folder.removeprefix(bucket_of(folder)) for folder in folders]
+        return any(is_in(path, folder) for folder in folders)
 
     def is_public(self, path):
         if not isinstance(self.get(path), File) or self.bucket(path).block:

@@ -42,6 +42,8 @@ pub(crate) struct Statement {
     is_for_other_users: bool,
     actions: Actions,
     resources: Vec<Pattern>,
+    /// For a `Deny`, the resources without their bucket's name. They keep it in force after a rename of the bucket.
+    in_any_bucket: Vec<Pattern>,
     is_for_other_resources: bool,
     conditions: Vec<Condition>,
 }
@@ -211,6 +213,21 @@ fn subjects_of(resource: &str, bucket: &str) -> Result<Vec<Subject>, String> {
     }
 }
 
+/// Splits a resource into the name of its bucket and the rest, which is empty or begins with a slash.
+fn split_bucket(resource: &str) -> (&str, &str) {
+    resource.split_at(resource.find('/').unwrap_or(resource.len()))
+}
+
+/// Returns what the pattern `resource` matches after the name of its bucket. Returns `None` if that name has a variable,
+/// because the name then decides to whom the statement applies.
+fn after_bucket(resource: &str) -> Option<&str> {
+    match split_bucket(resource) {
+        (name, _) if name.contains("${") => None,
+        (name, "") if name.ends_with('*') => Some("*"),
+        (_, rest) => Some(rest),
+    }
+}
+
 impl Statement {
     fn new(json: &Value, variables: bool, bucket: Option<&str>) -> Result<Self, String> {
         let known = [
@@ -237,17 +254,22 @@ impl Statement {
 
         let (named, is_for_other_resources) = either(json, "Resource")?;
         let mut resources = Vec::new();
+        let mut in_any_bucket = Vec::new();
         let mut covered = Vec::new();
+        let syntax = Syntax {
+            variables,
+            ..WILDCARDS
+        };
         for name in texts(named, "a resource")? {
             let resource = name.strip_prefix(ARN).or((name == "*").then_some("*"));
             let resource = resource.ok_or_else(|| format!("a resource begins with {ARN}, not as {name}"))?;
-            resources.push(Pattern::new(
-                resource,
-                Syntax {
-                    variables,
-                    ..WILDCARDS
-                },
-            )?);
+            resources.push(Pattern::new(resource, syntax)?);
+            if !allows
+                && !is_for_other_resources
+                && let Some(rest) = after_bucket(resource)
+            {
+                in_any_bucket.push(Pattern::new(rest, syntax)?);
+            }
             if let Some(bucket) = bucket {
                 covered.extend(subjects_of(resource, bucket)?);
             }
@@ -283,6 +305,7 @@ impl Statement {
                 actions
             },
             resources,
+            in_any_bucket,
             is_for_other_resources,
             conditions,
         })
@@ -303,12 +326,20 @@ impl Statement {
         };
         self.actions.has(question.action)
             && self.is_for(user)
-            && self
-                .resources
-                .iter()
-                .any(|pattern| pattern.matches(resource, user))
-                != self.is_for_other_resources
+            && self.names(resource, user) != self.is_for_other_resources
             && self.conditions.iter().all(holds)
+    }
+
+    /// Returns whether one of the statement's resources matches `resource`, which is in the policy's bucket.
+    fn names(&self, resource: &str, user: Option<&str>) -> bool {
+        let (_, rest) = split_bucket(resource);
+        self.resources
+            .iter()
+            .any(|pattern| pattern.matches(resource, user))
+            || self
+                .in_any_bucket
+                .iter()
+                .any(|pattern| pattern.matches(rest, user))
     }
 
     /// Returns whether this is an `Allow` statement for everybody, including unsigned requests. The statement may still

@@ -292,3 +292,32 @@ fn the_stored_form_stays() {
         r#"{"grants":[["users","read"],["owner","full_control"]],"of":"bcad96c5a93a065fb51707e44396e6f1","epoch":2}"#
     );
 }
+
+#[test]
+fn a_deny_follows_a_renamed_bucket_and_an_allow_does_not() {
+    let denial = |resource: &str| json!({"Effect": "Deny", "Resource": format!("arn:aws:s3:::{resource}")});
+    for (statement, resource, expected) in [
+        (denial("b/secret/*"), "renamed/secret/x", Verdict::Deny),
+        (denial("b/secret/*"), "renamed/open/secret/x", Verdict::Silent),
+        (denial("b*"), "renamed/x", Verdict::Deny),
+        (denial("b"), "renamed", Verdict::Deny),
+        (denial("b"), "renamed/x", Verdict::Silent),
+        (json!({}), "renamed/x", Verdict::Silent),
+    ] {
+        let stored = AccessDocument {
+            policy: Some(text_of(&[statement])),
+            ..AccessDocument::default()
+        };
+        let question = Question {
+            user: Some("bert"),
+            action: Action::GetObject,
+            resource,
+            facts: &|_: &ConditionKey| Fact::Values(Vec::new()),
+        };
+        assert_eq!(
+            Access::of(&stored.bytes()).decide(&question, None),
+            expected,
+            "{resource}"
+        );
+    }
+}
