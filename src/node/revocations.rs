@@ -8,6 +8,7 @@
 //! from an even older backup never had the later keys. So each restore records its origin in the state.
 
 mod admissions;
+mod s3_limits;
 
 use std::collections::BTreeSet;
 use std::{fmt, io};
@@ -16,6 +17,7 @@ use minfs_backup::{BackupLocation, Error, Manifest, Sequel};
 
 pub(super) use self::admissions::Point;
 use self::admissions::{Admission, Admissions};
+use self::s3_limits::S3Limits;
 use crate::domain::access::indexes::edit_user;
 use crate::domain::access::users;
 use crate::domain::state::{Index, Right};
@@ -29,7 +31,8 @@ const NAMED: usize = 20;
 pub(crate) struct Revocations {
     /// Each admission with the name of its user.
     revoked: BTreeSet<(String, Admission)>,
-    /// What the operator must know besides: which backups were not compared, and which changes are not repeated.
+    s3_limits: S3Limits,
+    /// What the operator must know besides, such as which backups were not compared.
     notes: BTreeSet<String>,
 }
 
@@ -116,13 +119,7 @@ impl Revocations {
             };
             self.revoked.extend(lacking.extract_if(.., was_known));
         }
-        for (user, limits) in &newest.s3_actions {
-            if own.has(user, &Admission::User) && own.s3_actions.get(user) != Some(limits) {
-                self.notes.insert(format!(
-                    "The s3_actions of {user} have changed since. Apply your setup file again."
-                ));
-            }
-        }
+        self.s3_limits.add(own, &newest);
         Ok(())
     }
 
@@ -189,7 +186,7 @@ impl Revocations {
                 Admission::Backup => tables.set_indexed(Index::Follower, &format!("{name}/"), None)?,
             }
         }
-        Ok(())
+        self.s3_limits.repeat(tables)
     }
 
     /// Describes each revocation that does not follow from another one.
@@ -212,6 +209,7 @@ impl Revocations {
                 Admission::Backup => all.push(format!("the right of {user} to back up")),
             }
         }
+        all.extend(self.s3_limits.descriptions());
         all
     }
 }

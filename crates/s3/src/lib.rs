@@ -62,6 +62,7 @@ pub use self::events::may_be_partial;
 pub use self::events::targets::Webhooks;
 use self::http::gateway::Gateway;
 use self::http::guard::Guard;
+pub use self::policy::narrowing::narrowed_access;
 pub use self::settings::Settings;
 pub use self::store::attributes::Described;
 pub use self::store::changes::delete::EVENTS;

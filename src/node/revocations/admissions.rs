@@ -6,6 +6,7 @@ use std::fmt;
 use minfs_backup::records::Records;
 use minfs_backup::{BackupLocation, Error, Manifest};
 use minfs_proto::cluster::state_hash::Record;
+use minfs_proto::ids::InodeId;
 use minfs_proto::limits::is_membership_key;
 use minfs_proto::sign_on::person_of;
 
@@ -13,7 +14,7 @@ use crate::domain::access::rights::is_below;
 use crate::domain::state::{Index, Right, User};
 use crate::encoding::OtherFormat;
 use crate::storage::StorageError;
-use crate::storage::tables::{stored_entry, stored_person, stored_user};
+use crate::storage::tables::{stored_directory, stored_entry, stored_person, stored_user};
 
 /// Something that lets a user in, and that an administrator can take away.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -76,6 +77,10 @@ pub(super) struct Admissions {
     followers: BTreeSet<String>,
     /// The stored `s3_actions`, by user.
     pub s3_actions: BTreeMap<String, String>,
+    /// All directories. Inode numbers never repeat, so they identify a bucket in every backup.
+    pub directories: BTreeSet<InodeId>,
+    /// The name and the stored access settings of each directory that has such settings.
+    pub buckets: BTreeMap<InodeId, (String, Vec<u8>)>,
     /// The state with which each restored epoch began.
     origins: BTreeMap<String, Point>,
     /// The backup's own state, then the state from which its epoch was restored, and so on.
@@ -105,6 +110,11 @@ impl Admissions {
     fn add(&mut self, record: Record<'_>) -> Result<(), StorageError> {
         if let Some(user) = stored_user(record)? {
             self.users.insert(user.name.clone(), user);
+        } else if let Some((name, entry)) = stored_directory(record)? {
+            self.directories.insert(entry.inode);
+            if !entry.attributes.access.is_empty() {
+                self.buckets.insert(entry.inode, (name, entry.attributes.access));
+            }
         } else if let Some(person) = stored_person(record)? {
             self.people.insert(person.id, (person.name, person.revocations));
         } else if let Some((_, user)) = stored_entry(Index::Follower, record) {
@@ -178,6 +188,13 @@ impl Admissions {
             }),
             Admission::Backup => self.followers.contains(name),
         }
+    }
+
+    /// Returns the stored access settings of a directory. They are empty if it has none.
+    pub fn access_of(&self, directory: InodeId) -> &[u8] {
+        self.buckets
+            .get(&directory)
+            .map_or(&[][..], |(_, access)| access.as_slice())
     }
 
     /// Returns the users who administer the root without single sign-on.

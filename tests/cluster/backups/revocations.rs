@@ -82,6 +82,27 @@ fn deleted_users_and_revoked_rights_do_not_come_back() {
 }
 
 #[test]
+fn a_bucket_that_was_closed_stays_closed_and_a_later_opening_does_not_count() {
+    let _turn = turn();
+    let dir = TempDir::new().unwrap();
+    let (data, place) = data_and_place(&dir);
+    let server = Standalone::start(&data, &[]);
+    run_all(&server, &["mkdir /closed", "mkdir /kept", "mkdir /opened"]);
+    run_all(&server, &["public --on /closed", "public --on /kept"]);
+    let (older, _) = Operator::of(&server.server).back_up(&place);
+    run_all(&server, &["public --off /closed", "public --on /opened"]);
+    Operator::of(&server.server).back_up(&place);
+    drop(server);
+
+    let server = Standalone::start(&dir.path().join("restored"), &["--restore", &older]);
+    let is_public = |path: &str| Operator::of(&server.server).json(0, &["public", path])["read"] == true;
+    assert_eq!(
+        ["/closed", "/kept", "/opened"].map(is_public),
+        [false, true, false]
+    );
+}
+
+#[test]
 fn what_a_restored_site_never_had_does_not_count_as_deleted() {
     let _turn = turn();
     let dir = TempDir::new().unwrap();

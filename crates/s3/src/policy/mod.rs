@@ -18,6 +18,7 @@ pub(crate) mod acl;
 pub(crate) mod actions;
 pub(crate) mod conditions;
 pub(crate) mod document;
+pub(crate) mod narrowing;
 pub(crate) mod pattern;
 pub(crate) mod quirks;
 #[cfg(test)]

@@ -321,3 +321,25 @@ fn a_deny_follows_a_renamed_bucket_and_an_allow_does_not() {
         );
     }
 }
+
+#[test]
+fn narrowed_settings_have_the_grants_of_both_times_and_the_denials_of_either() {
+    let with = |statements: &[Value]| {
+        let stored = AccessDocument {
+            policy: Some(text_of(statements)),
+            ..AccessDocument::default()
+        };
+        stored.bytes()
+    };
+    let open = |keys: &[&str]| json!({"Resource": Vec::from_iter(keys.iter().map(|key| format!("arn:aws:s3:::b/{key}")))});
+    let denial = json!({"Effect": "Deny", "Principal": {"AWS": "eve"}});
+    let older = with(&[open(&["a", "b"])]);
+    let newer = with(&[open(&["b", "c"]), denial.clone()]);
+    assert_eq!(
+        crate::narrowed_access(&older, &newer),
+        Some(with(&[open(&["b"]), denial]))
+    );
+    assert_eq!(crate::narrowed_access(&older, &[]), Some(Vec::new()));
+    assert_eq!(crate::narrowed_access(&older, &older), None);
+    assert_eq!(crate::narrowed_access(&[], &older), None);
+}

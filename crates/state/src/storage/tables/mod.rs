@@ -88,8 +88,8 @@ pub use hashed_txn::HASHING_IS_OFF;
 use hashed_txn::{HashTable, Table};
 pub(super) use records::put_records;
 pub use records::{
-    AskedEncryption, DeliveredContents, asked_encryption, stored_entry, stored_person, stored_run,
-    stored_user, with_replication,
+    AskedEncryption, DeliveredContents, asked_encryption, stored_directory, stored_entry, stored_person,
+    stored_run, stored_user, with_replication,
 };
 pub use view::StateView;
 pub use write::StateTxn;

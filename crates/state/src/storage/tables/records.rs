@@ -15,12 +15,13 @@ use minfs_proto::raft::PersonRecord;
 use super::access::{index_key, person_key};
 use super::hashed_txn::{HashedTxn, Table};
 use super::{COUNTERS, Layout, StateView, USERS, decode_counters};
-use crate::domain::state::{Index, Storage, UsedRun, User};
+use crate::domain::state::{Entry, Index, Storage, UsedRun, User};
 use crate::domain::tables::ReadTables;
 use crate::storage::journal::Excerpt;
 use crate::storage::{StorageError, codec};
 
-/// This constant and the next two are table numbers: positions in [`COVERED`](super::COVERED), counted from 1.
+/// This constant and the next three are table numbers: positions in [`COVERED`](super::COVERED), counted from 1.
+const ENTRIES: u8 = 1;
 const RUNS: u8 = 5;
 const SERVERS: u8 = 8;
 const META: u8 = 15;
@@ -246,6 +247,24 @@ pub fn stored_user((table, key, value): Record<'_>) -> Result<Option<User>, Stor
     let name = key.strip_prefix(USERS.as_bytes()).filter(|_| table == META);
     name.map(|name| codec::decode_user(&String::from_utf8_lossy(name), value))
         .transpose()
+}
+
+/// Returns the name and the entry of the directory that the record describes, or `None` for any other record.
+///
+/// # Errors
+/// The record cannot be decoded.
+pub fn stored_directory((table, key, value): Record<'_>) -> Result<Option<(String, Entry)>, StorageError> {
+    if table != ENTRIES {
+        return Ok(None);
+    }
+    match codec::decode_listed(value)? {
+        codec::Listed::Other(entry) if entry.is_directory() => {
+            // The key begins with the inode of the parent.
+            let name = key.get(size_of::<u64>()..).unwrap_or_default();
+            Ok(Some((String::from_utf8_lossy(name).into_owned(), *entry)))
+        }
+        codec::Listed::Other(_) | codec::Listed::File(_) => Ok(None),
+    }
 }
 
 /// Returns the person of single sign-on that the record describes, or `None` for any other record.
