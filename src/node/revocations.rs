@@ -10,7 +10,7 @@
 mod admissions;
 mod s3_limits;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::{fmt, io};
 
 use minfs_backup::{BackupLocation, Error, Manifest, Sequel};
@@ -18,7 +18,7 @@ use minfs_backup::{BackupLocation, Error, Manifest, Sequel};
 pub(super) use self::admissions::Point;
 use self::admissions::{Admission, Admissions};
 use self::s3_limits::S3Limits;
-use crate::domain::access::indexes::edit_user;
+use crate::domain::access::indexes::{edit_user, retire_uid};
 use crate::domain::access::users;
 use crate::domain::state::{Index, Right};
 use crate::domain::tables::Tables;
@@ -32,6 +32,8 @@ pub(crate) struct Revocations {
     /// Each admission with the name of its user.
     revoked: BTreeSet<(String, Admission)>,
     s3_limits: S3Limits,
+    /// The uids that were given out after the backup, each with its user. Files elsewhere may still have them.
+    later_uids: BTreeMap<u32, String>,
     /// What the operator must know besides, such as which backups were not compared.
     notes: BTreeSet<String>,
 }
@@ -120,6 +122,11 @@ impl Revocations {
             self.revoked.extend(lacking.extract_if(.., was_known));
         }
         self.s3_limits.add(own, &newest);
+        let later = newest
+            .uids
+            .into_iter()
+            .filter(|(uid, _)| !own.uids.contains_key(uid));
+        self.later_uids.extend(later);
         Ok(())
     }
 
@@ -185,6 +192,9 @@ impl Revocations {
                 })?,
                 Admission::Backup => tables.set_indexed(Index::Follower, &format!("{name}/"), None)?,
             }
+        }
+        for (uid, name) in &self.later_uids {
+            retire_uid(tables, *uid, name)?;
         }
         self.s3_limits.repeat(tables)
     }

@@ -10,6 +10,7 @@ use minfs_proto::ids::InodeId;
 use minfs_proto::limits::is_membership_key;
 use minfs_proto::sign_on::person_of;
 
+use crate::domain::access::indexes::retired_uid;
 use crate::domain::access::rights::is_below;
 use crate::domain::state::{Index, Right, User};
 use crate::encoding::OtherFormat;
@@ -77,6 +78,8 @@ pub(super) struct Admissions {
     followers: BTreeSet<String>,
     /// The stored `s3_actions`, by user.
     pub s3_actions: BTreeMap<String, String>,
+    /// The uids of the users and of the deleted users, each with the name of one who has or had it.
+    pub uids: BTreeMap<u32, String>,
     /// All directories. Inode numbers never repeat, so they identify a bucket in every backup.
     pub directories: BTreeSet<InodeId>,
     /// The name and the stored access settings of each directory that has such settings.
@@ -109,7 +112,11 @@ impl Admissions {
 
     fn add(&mut self, record: Record<'_>) -> Result<(), StorageError> {
         if let Some(user) = stored_user(record)? {
+            self.uids.insert(user.uid, user.name.clone());
             self.users.insert(user.name.clone(), user);
+        } else if let Some((key, name)) = stored_entry(Index::RetiredUid, record) {
+            self.uids
+                .extend(retired_uid(key).map(|uid| (uid, name.to_owned())));
         } else if let Some((name, entry)) = stored_directory(record)? {
             self.directories.insert(entry.inode);
             if !entry.attributes.access.is_empty() {

@@ -134,3 +134,28 @@ fn what_a_restored_site_never_had_does_not_count_as_deleted() {
     drop(server);
     assert_eq!(users_of(&restore("second", &newer)), ["bert: read /b, 1 keys"]);
 }
+
+#[test]
+fn a_uid_that_a_newer_backup_knows_is_not_given_out_again() {
+    let _turn = turn();
+    let dir = TempDir::new().unwrap();
+    let (data, place) = data_and_place(&dir);
+    let server = Standalone::start(&data, &[]);
+    let (older, _) = Operator::of(&server.server).back_up(&place);
+    run_all(
+        &server,
+        &["user add ida --uid 70000", "user add hans", "user delete hans"],
+    );
+    Operator::of(&server.server).back_up(&place);
+    drop(server);
+
+    let server = Standalone::start(&dir.path().join("restored"), &["--restore", &older]);
+    run_all(&server, &["user add jon"]);
+    let listed = Operator::of(&server.server).json(0, &["user", "list"]);
+    let jon = listed["users"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|it| it["name"] == "jon");
+    assert_eq!(jon.unwrap()["uid"], 70_002);
+}

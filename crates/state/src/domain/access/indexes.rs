@@ -61,12 +61,26 @@ pub(super) fn replace_user<T: Tables>(
     if let (Some(deleted), None) = (old, new)
         && tables.counters()?.format >= WITH_RETIRED_UIDS
     {
-        tables.set_indexed(Index::RetiredUid, &uid_key(deleted.uid), Some(name))?;
+        retire_uid(tables, deleted.uid, name)?;
     }
     match new {
         Some(user) => tables.put_user(user),
         None => tables.remove_user(name),
     }
+}
+
+/// Records that the user `name` had `uid`, so that no new user gets it.
+///
+/// # Errors
+/// Fails if the tables cannot be written.
+pub fn retire_uid<T: Tables>(tables: &mut T, uid: u32, name: &str) -> Result<(), T::Error> {
+    tables.set_indexed(Index::RetiredUid, &uid_key(uid), Some(name))
+}
+
+/// Returns the uid in a key of [`Index::RetiredUid`].
+pub fn retired_uid(key: &str) -> Option<u32> {
+    let inverted = u32::from_str_radix(key.trim_end_matches('/'), 16).ok()?;
+    Some(!inverted)
 }
 
 /// Changes the record of the user `name`, if it exists. A restore calls this before the cluster starts.
@@ -171,9 +185,9 @@ pub(super) fn next_uid<T: ReadTables>(tables: &T) -> Result<u32, T::Error> {
         return Ok(uid);
     }
     if let Some((key, _)) = tables.indexed(Index::RetiredUid, "", 1)?.pop()
-        && let Ok(inverted) = u32::from_str_radix(key.trim_end_matches('/'), 16)
+        && let Some(retired) = retired_uid(&key)
     {
-        uid = uid.max(after(!inverted));
+        uid = uid.max(after(retired));
     }
     let is_in = |index, uid| tables.indexed(index, &uid_key(uid), 1).map(|it| !it.is_empty());
     // Somebody may have chosen the highest uid. Then the search goes on at the lowest.
