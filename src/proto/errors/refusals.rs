@@ -120,6 +120,8 @@ wordings! {
             "the replication factor cannot be lowered: a retention or a legal hold protects a version that has block {block}";
         NeedsCopy: moved_into_retention(path) =
             "the files of this directory would get no default retention, so copy it into the bucket from another place: {path}";
+        NeedsCopy: moved_out_of_versioning(path) =
+            "only an administrator may move S3 versions out of their bucket, so copy this directory and then delete it: {path}";
         ObjectLocked: retention_stays(path) = "this retention can only be extended: {path}";
         NotSupported: no_object_lock(path) = "the bucket has no object lock: {path}";
         NotSupported: lock_needs_versioning(path) = "object lock needs versioning to be enabled: {path}";

@@ -236,3 +236,6 @@ pub const WITH_SHED_CONTENT: u32 = 18;
 pub const WITH_COMPLETE_ERASURE: u32 = 18;
 /// A directory can keep its history for a shorter time than the cluster does.
 pub const WITH_FOLDER_RETENTION: u32 = 18;
+
+/// Only an administrator moves a directory with objects or versions out of a bucket with versioning.
+pub const WITH_GUARDED_VERSIONS: u32 = 18;

@@ -12,12 +12,13 @@ use super::inodes::{Revision, spread};
 use super::namespace::{already_exists, check_may_take, existing, is_empty, mark_deleted, not_found};
 use crate::domain::command::{Applied, AttributeChange, Outcome, Refusal, Replace, Target};
 use crate::domain::formats::WITH_CARRIED_ATTRIBUTES;
-use crate::domain::formats::WITH_RENAME_STAMPS;
+use crate::domain::formats::{WITH_GUARDED_VERSIONS, WITH_RENAME_STAMPS};
 use crate::domain::history::change_versions::{deleted, store, what_stays};
 use crate::domain::history::inode_names::{is_linked, moved};
 use crate::domain::history::past::{ChangeContext, keep_as_it_was, replace};
-use crate::domain::state::{Change, Entry, EntryKind, Origin, Role};
+use crate::domain::state::{Change, Entry, EntryKind, Origin, Right, Role};
 use crate::domain::tables::{ReadTables, Tables};
+use crate::domain::tree::buckets::{bucket_of, has_objects_below};
 use crate::domain::tree::depth::{check_move, put_in};
 use crate::domain::tree::object_lock::{check_may_enter, check_none_below};
 use crate::domain::tree::quotas::check_quotas;
@@ -59,10 +60,16 @@ pub(crate) fn rename<T: Tables>(
         &place.name,
         to
     )?);
+    let old_name = (directory, name.as_str());
+    let new_name = (place.directory, place.name.as_str());
+    allowed!(check_versions_stay(
+        tables, context, &source, old_name, new_name, from
+    )?);
     if let Some(old) = &place.entry {
         allowed!(check_may_leave(tables, context, old, to)?);
         if mode == Replace::Exchange {
             allowed!(check_move(tables, old, directory)?);
+            allowed!(check_versions_stay(tables, context, old, new_name, old_name, to)?);
             allowed!(check_may_enter(
                 tables,
                 old,
@@ -168,6 +175,30 @@ fn check_may_leave<T: ReadTables>(
 ) -> Result<Result<(), Refusal>, T::Error> {
     allowed!(check_may_take(tables, context, entry, target)?);
     check_none_below(tables, context.now_ms, entry, target)
+}
+
+/// Checks that only an administrator moves a directory with objects out of a bucket with versioning. The versions move with
+/// the directory, and a writer must not remove versions.
+fn check_versions_stay<T: ReadTables>(
+    tables: &T,
+    context: ChangeContext<'_>,
+    entry: &Entry,
+    (directory, name): (InodeId, &str),
+    (new_directory, new_name): (InodeId, &str),
+    target: &Target,
+) -> Result<Result<(), Refusal>, T::Error> {
+    let demand = context.access.to(Right::Administer);
+    if context.format >= WITH_GUARDED_VERSIONS
+        && entry.is_directory()
+        && let Some(bucket) = bucket_of(tables, directory, name)?
+        && bucket_of(tables, new_directory, new_name)?.is_none_or(|new| new.inode != bucket.inode)
+        && !demand.is_met(tables, directory, name, Some(entry))?
+        && let Some(record) = tables.directory(entry.inode)?
+        && has_objects_below(tables, entry.inode, &record)?
+    {
+        return Ok(Err(refusals::moved_out_of_versioning(target).into()));
+    }
+    Ok(Ok(()))
 }
 
 /// Checks that `mode` and the file types allow `source` to be renamed to `place`, which may already contain an entry.

@@ -6,7 +6,9 @@ use minfs_proto::objects::object_keys::{
 
 use super::*;
 use crate::domain::command::{Purpose, Source, VersionChange, Write, WriteRange};
-use crate::domain::formats::{WITH_LEASES, WITH_LIMITED_ACTIONS, WITH_SAFE_UNDO, WITH_UNDO_OF_STEPS};
+use crate::domain::formats::{
+    WITH_GUARDED_VERSIONS, WITH_LEASES, WITH_LIMITED_ACTIONS, WITH_SAFE_UNDO, WITH_UNDO_OF_STEPS,
+};
 use crate::domain::history::read_versions::{Versions, View, place_at};
 use crate::domain::state::{BucketLock, Period, RetentionMode, Tenure};
 use crate::domain::tree::buckets::arrival;
@@ -316,6 +318,41 @@ fn a_writer_neither_removes_a_policy_nor_brings_one_back() {
         bring("/d", plain, Purpose::Undelete),
     ]);
     assert_eq!(rig.entry("/d/f").size, 1);
+}
+
+#[test]
+fn a_writer_moves_no_versions_out_of_their_bucket() {
+    let mut rig = of_format(WITH_GUARDED_VERSIONS);
+    rig.add_user("anna", "/");
+    let keep_versions = ClientOp::SetRules {
+        target: target("/b"),
+        quota: None,
+        keeps_versions: Some(true),
+    };
+    rig.all([
+        mkdir("/b"),
+        keep_versions.into(),
+        set("/b", VERSIONING, "Enabled"),
+    ]);
+    rig.all([
+        mkdir("/b/d"),
+        text("/b/d/k", "1"),
+        mkdir("/b/empty"),
+        mkdir("/other"),
+    ]);
+    rig.subject = user("anna", Vec::new());
+    for op in [
+        rename("/b/d", "/out", Replace::No),
+        rename("/other", "/b/d", Replace::Exchange),
+    ] {
+        assert_eq!(refused(rig.apply(op)), Reason::NeedsCopy);
+    }
+    rig.all([
+        rename("/b/d", "/b/e", Replace::No),
+        rename("/b/empty", "/empty", Replace::No),
+    ]);
+    rig.subject = Subject::Anyone;
+    rig.ok(rename("/b/e", "/out", Replace::No));
 }
 
 #[test]
