@@ -8,15 +8,17 @@
 //! from an even older backup never had the later keys. So each restore records its origin in the state.
 
 mod admissions;
+mod s3_limits;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::{fmt, io};
 
 use minfs_backup::{BackupLocation, Error, Manifest, Sequel};
 
 pub(super) use self::admissions::Point;
 use self::admissions::{Admission, Admissions};
-use crate::domain::access::indexes::edit_user;
+use self::s3_limits::S3Limits;
+use crate::domain::access::indexes::{edit_user, retire_uid};
 use crate::domain::access::users;
 use crate::domain::state::{Index, Right};
 use crate::domain::tables::Tables;
@@ -29,7 +31,10 @@ const NAMED: usize = 20;
 pub(crate) struct Revocations {
     /// Each admission with the name of its user.
     revoked: BTreeSet<(String, Admission)>,
-    /// What the operator must know besides: which backups were not compared, and which changes are not repeated.
+    s3_limits: S3Limits,
+    /// The uids that were given out after the backup, each with its user. Files elsewhere may still have them.
+    later_uids: BTreeMap<u32, String>,
+    /// What the operator must know besides, such as which backups were not compared.
     notes: BTreeSet<String>,
 }
 
@@ -116,13 +121,12 @@ impl Revocations {
             };
             self.revoked.extend(lacking.extract_if(.., was_known));
         }
-        for (user, limits) in &newest.s3_actions {
-            if own.has(user, &Admission::User) && own.s3_actions.get(user) != Some(limits) {
-                self.notes.insert(format!(
-                    "The s3_actions of {user} have changed since. Apply your setup file again."
-                ));
-            }
-        }
+        self.s3_limits.add(own, &newest);
+        let later = newest
+            .uids
+            .into_iter()
+            .filter(|(uid, _)| !own.uids.contains_key(uid));
+        self.later_uids.extend(later);
         Ok(())
     }
 
@@ -189,7 +193,10 @@ impl Revocations {
                 Admission::Backup => tables.set_indexed(Index::Follower, &format!("{name}/"), None)?,
             }
         }
-        Ok(())
+        for (uid, name) in &self.later_uids {
+            retire_uid(tables, *uid, name)?;
+        }
+        self.s3_limits.repeat(tables)
     }
 
     /// Describes each revocation that does not follow from another one.
@@ -212,6 +219,7 @@ impl Revocations {
                 Admission::Backup => all.push(format!("the right of {user} to back up")),
             }
         }
+        all.extend(self.s3_limits.descriptions());
         all
     }
 }

@@ -6,7 +6,7 @@ import random
 import buckets
 import files
 import restores
-from doors import S3, Console, Mount
+from doors import S3, WRITER, Console, Mount
 from model import File, bucket_of, is_bucket, is_in, name_of, parent_of
 from world import AMPLE, World
 
