@@ -9,6 +9,7 @@ use minfs_state::domain::command::{Refusal, Target};
 use minfs_state::domain::history::timeline::children::Children;
 use minfs_state::domain::history::timeline::{Found, Span, Timeline};
 use minfs_state::domain::state::{Change, Stamp};
+use minfs_state::domain::tables::ReadTables;
 use minfs_state::domain::tree::buckets::arrival;
 use minfs_state::encoding::{moment_from_proto, moment_to_proto, target_from_proto};
 use minfs_state::storage::tables::StateView;
