@@ -187,13 +187,18 @@ def test_undo_brings_back_the_previous_content():
             ": >$F; sync $F; cat ../spoilt >>$F",
             # The pauses are those of a person who saves a document that stays open.
             "echo zero >$F; /usr/bin/python3 -c \"import os, time; f = os.open('$F', 2)\nfor text in b'first', b'good ', b'spoilt': time.sleep(2); os.pwrite(f, text, 0); os.fsync(f)\"",
-            "(echo spoilt; sleep 2; echo more) | dd of=$F bs=7 oflag=sync",
-            "(printf spo; sleep 2; echo ilt) | dd of=$F bs=4 oflag=sync conv=notrunc",
             "rsync -a ../spoilt $F",
             "rsync -a --inplace ../spoilt $F",
             "sed -i s/good/spoilt/ $F",
         ]
         undo_works_after(anna, saves)
+        # A sync and a pause end a save. So each of these is two saves, and a second restore goes further back.
+        for save in [
+            "(echo spoilt; sleep 2; echo more) | dd of=$F bs=7 oflag=sync",
+            "(printf spo; sleep 2; echo ilt) | dd of=$F bs=4 oflag=sync conv=notrunc",
+        ]:
+            anna(f"cd projects; echo good >twice; F=twice; {save}")
+            assert "good" in anna("minfs -q restore /projects/twice; minfs -q restore /projects/twice; cat projects/twice"), save
         assert "Stale" in anna("exec 3<>projects/0.txt; ln projects/0.txt projects/ln; rm projects/ln; minfs -q restore /projects/0.txt; echo lost | dd conv=fsync >&3", 1)
         anna("exec 3<>projects/scratch; ln projects/scratch projects/ln; rm projects/ln projects/scratch; echo unnamed | dd conv=fsync >&3")
         anna("mkdir projects/held; echo back | minfs -q put - /projects/held/f")

@@ -230,6 +230,7 @@ class Restores(unittest.TestCase):
 
     def test_objects_come_back_although_their_folders_went_with_them(self):
         site = self.start("--bucket", "data")
+        site.s3.delete_public_access_block(Bucket="data")
         site.add_user("anna", "write /data")
         token = servers.local_tree({"token": site.minfs("user", "token", "anna")}) / "token"
         as_anna = ["--profile", sites.saved({"token_file": str(token)})]

@@ -4,6 +4,7 @@ use minfs_proto::objects::object_keys::{APPROVED_ACL, acl_place};
 
 use super::users::{by, subject, with_users};
 use crate::domain::access::rights::ADMIN;
+use crate::domain::command::Purpose;
 use crate::domain::formats::WITH_APPROVED_ACLS;
 use crate::storage::tests::*;
 
@@ -55,8 +56,15 @@ fn what_a_writer_stores_or_restores_at_a_public_key_is_private() {
         let raw = format!("/a/{name}");
         let create = create_with(&raw, NewKind::File, approval(&storage, "a", &name));
         apply_op(&mut storage, create.clone()).unwrap();
+        let restore = Op::Client(ClientOp::Copy {
+            from: target(&raw),
+            at: counters(&storage).last_stamp,
+            to: target(&raw),
+            replace: false,
+            purpose: Purpose::Restore,
+        });
         apply_op(&mut storage, remove(&raw, false)).unwrap();
-        by(&mut storage, subject(user), restore(&raw, &raw)).unwrap();
+        by(&mut storage, subject(user), restore).unwrap();
         assert_eq!(is_approved(&storage, &raw), user == ADMIN);
 
         apply_op(&mut storage, remove(&raw, false)).unwrap();
