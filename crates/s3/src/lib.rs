@@ -22,9 +22,10 @@
 //! 9. [`public`]: shows and changes which paths are public, for `minfs public` and the console
 //! 10. [`exposure`]: finds the paths that a restore would make public
 //! 11. [`rights`]: lists what policies and ACLs give to one user, for `minfs user show`
-//! 12. [`setup`]: configures a bucket as a file describes it, for `minfs apply`
-//! 13. [`import`]: copies buckets from another S3 server, for `minfs import`
-//! 14. `fuzzing`: the fuzz targets, which are not compiled into any server
+//! 12. [`new_users`]: refuses a new user who would inherit the policies or ACLs of a deleted one
+//! 13. [`setup`]: configures a bucket as a file describes it, for `minfs apply`
+//! 14. [`import`]: copies buckets from another S3 server, for `minfs import`
+//! 15. `fuzzing`: the fuzz targets, which are not compiled into any server
 //!
 //! [`object_keys`](minfs_client::proto::objects::object_keys) explains how object keys map to paths.
 

@@ -6,10 +6,10 @@
 //! Invariant: objects are listed only if the cluster knows a deleted user with the name.
 
 use minfs_client::proto::admin::FindUsersRequest;
+use minfs_client::proto::objects::object_keys::is_bucket_name;
 use minfs_client::proto::v1::ListObjectsRequest;
 use minfs_client::{Client, Error, Kind, Node, Result};
 
-use crate::is_bucket_name;
 use crate::policy::access::Access;
 use crate::policy::acl::{Acl, Grantee};
 use crate::store::attributes::Attributes;

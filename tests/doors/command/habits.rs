@@ -18,7 +18,7 @@ fn words(line: &str) -> Vec<&str> {
 
 #[tokio::test]
 async fn every_cluster_path_may_begin_with_minfs_and_an_s3_url_gets_a_hint() {
-    let scene = TestEnv::new();
+    let scene = TestEnv::unused();
     let file = scene.write("f", "abc");
     let got = scene.local("got");
     for line in [
@@ -68,7 +68,7 @@ async fn every_cluster_path_may_begin_with_minfs_and_an_s3_url_gets_a_hint() {
 
 #[tokio::test]
 async fn rm_ignores_what_is_missing_with_force_and_deletes_nothing_in_a_dry_run() {
-    let scene = TestEnv::new();
+    let scene = TestEnv::unused();
     scene.begin_with(&[("d/a.gz", ""), ("d/b.gz", ""), ("f", "")]);
     for (line, exit, printed) in [
         (

@@ -76,10 +76,12 @@ async fn wrong_and_incomplete_data_are_stored_nowhere() {
             .write_all(&[&PREFACE[..], &head(&right), &data[..length]].concat())
             .await
             .unwrap();
+        // The server can tell the caller's account only while the connection is open in both directions.
+        assert_eq!(stream.read_u8().await.unwrap(), READY);
         stream.shutdown().await.unwrap();
         let mut said = Vec::new();
         stream.read_to_end(&mut said).await.unwrap();
-        assert!(said[0] == READY && String::from_utf8_lossy(&said).contains("has ended before the block"));
+        assert!(String::from_utf8_lossy(&said).contains("has ended before the block"));
     }
     assert!(nodes.iter().all(|node| node.blocks().0.is_empty()));
     let written = write_directly(&writes, &nodes[0], &right, &data).await;
