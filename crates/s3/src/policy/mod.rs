@@ -12,6 +12,7 @@
 //! 5. `acl`: access control lists
 //! 6. `quirks`: the ways in which a bucket can behave as in MinIO
 //! 7. `access`: combines the policy, the ACLs and the public access block into a verdict
+//! 8. `narrowing`: combines the settings of two times, for the restore of an older backup
 
 pub(crate) mod access;
 pub(crate) mod acl;
