@@ -110,7 +110,7 @@ async fn every_command_that_reads_the_past_names_a_stand_in() {
         format!("get --stand-ins {file} {local}/got"),
         format!("cp minfs:{file} {local}/copied"),
         format!("cp minfs:{file} minfs:/copied"),
-        format!("restore {file} --to /restored"),
+        format!("restore --stand-ins {file} --to /restored"),
     ] {
         let (_, said) = run(&servers, &format!("{command} --at {first}"));
         assert_eq!(said, note, "{command}");
@@ -122,7 +122,7 @@ async fn every_command_that_reads_the_past_names_a_stand_in() {
         format!("cp -r minfs:{top} minfs:/tree"),
         format!("sync minfs:{top} {local}/synced"),
         format!("sync minfs:{top} minfs:/synced"),
-        format!("restore {top} --to /restored-tree"),
+        format!("restore --stand-ins {top} --to /restored-tree"),
     ] {
         let (_, said) = run(&servers, &format!("{command} --at {first}"));
         assert!(said.starts_with(&note), "{command}: {said}");
@@ -137,6 +137,7 @@ async fn every_command_that_reads_the_past_names_a_stand_in() {
     for arguments in [
         &["cat", "--at", &first, &file][..],
         &["get", "--at", &first, &file, "-"],
+        &["restore", "--at", &first, &file, "--to", "/inexact"],
     ] {
         let output = ended(minfs(&servers, arguments).spawn().unwrap(), arguments[0]);
         assert_eq!(

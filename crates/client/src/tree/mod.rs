@@ -271,9 +271,10 @@ pub struct Summary {
     pub with_other_access: Vec<String>,
     /// The path and the error of each failure.
     pub failed: Vec<(String, Error)>,
-    /// Whether the preview stopped early because it reached [`Plan::time_limit`]. For a restore: whether a huge directory
-    /// came back in one step, and only a part of its entries was counted and reported.
+    /// Whether the preview stopped early because it reached [`Plan::time_limit`].
     pub is_cut: bool,
+    /// Whether a huge directory came back whole in one step, and only a part of its entries was counted and reported.
+    pub is_counted_in_part: bool,
 }
 
 impl Summary {
@@ -287,6 +288,7 @@ impl Summary {
         self.with_other_access.extend(other.with_other_access);
         self.failed.extend(other.failed);
         self.is_cut |= other.is_cut;
+        self.is_counted_in_part |= other.is_counted_in_part;
     }
 
     /// Returns this summary if no entry has failed.

@@ -331,7 +331,7 @@ impl Run<'_> {
 
     async fn listed(&mut self, folder: Folder, pairs: Vec<Pair>) {
         if folder.is_whole && self.trial.is_none() && self.began.elapsed() > REPORTING {
-            self.summary.is_cut = true;
+            self.summary.is_counted_in_part = true;
             self.folders.retain(|folder| !folder.is_whole);
             return;
         }

@@ -8,7 +8,7 @@ use minfs_proto::v1;
 use minfs_state::domain::command::Refusal;
 use minfs_state::domain::history::held_space::snapshots_holding_space;
 use minfs_state::domain::history::past::last_that_stood;
-use minfs_state::domain::history::read_versions::place_at;
+use minfs_state::domain::history::resolve::place_at;
 use minfs_state::domain::state::{Change, PastEntry, Stamp};
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::domain::tree::walk::{Dentry, LastLink, place_of};

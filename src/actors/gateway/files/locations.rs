@@ -13,7 +13,7 @@ use minfs_proto::v1;
 use minfs_state::domain::access::rights::Demand;
 use minfs_state::domain::blocks::pieces::runs_of;
 use minfs_state::domain::command::{Handle, Refusal, Target};
-use minfs_state::domain::history::read_versions::place_at;
+use minfs_state::domain::history::resolve::place_at;
 use minfs_state::domain::names::inodes::resolve;
 use minfs_state::domain::state::{Entry, Stamp, UsedRun};
 use minfs_state::domain::tables::ReadTables;

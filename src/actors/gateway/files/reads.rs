@@ -14,7 +14,7 @@ use minfs_state::domain::command::{Handle, Refusal, Target};
 use minfs_state::domain::content::holes::holes;
 use minfs_state::domain::history::inode_names::link_count;
 use minfs_state::domain::history::past::{Page, children_at};
-use minfs_state::domain::history::read_versions::place_at;
+use minfs_state::domain::history::resolve::place_at;
 use minfs_state::domain::history::timeline::renames::entry_before_rename;
 use minfs_state::domain::mounts::claims::met_by_read;
 use minfs_state::domain::names::inodes::{ResolvedHandle, resolve};

@@ -8,7 +8,7 @@ use minfs_security::callers::tickets::{Operation, TicketOffice};
 use minfs_state::domain::blocks::extents::names_block;
 use minfs_state::domain::blocks::replicas::replicas_of;
 use minfs_state::domain::command::{Handle, Refusal, Target};
-use minfs_state::domain::history::read_versions::place_at;
+use minfs_state::domain::history::resolve::place_at;
 use minfs_state::domain::names::inodes::resolve;
 use minfs_state::domain::state::{Entry, OpenWrite, Right, Stamp, WriteState};
 use minfs_state::domain::tables::ReadTables;

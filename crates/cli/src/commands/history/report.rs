@@ -181,7 +181,10 @@ impl Report<'_> {
     }
 
     fn is_empty(&self) -> bool {
-        self.is_default && !self.seen.has_files && !self.summary.is_cut && self.summary.failed.is_empty()
+        self.is_default
+            && !self.seen.has_files
+            && !self.summary.is_counted_in_part
+            && self.summary.failed.is_empty()
     }
 
     fn result(&self, is_whole: bool, style: Style) -> String {
@@ -249,7 +252,7 @@ impl Report<'_> {
                 "{grants} get back an ACL or a policy, which may give access to users"
             ));
         }
-        if self.summary.is_cut {
+        if self.summary.is_counted_in_part {
             warnings.push(format!(
                 "{to} is back whole, but has too many entries to check them all: `minfs public` shows what is public"
             ));
@@ -390,7 +393,7 @@ impl Report<'_> {
         document["from_other_moments"] = json!(prepared.from_other_moments);
         document["deleted_earlier"] = json!(prepared.deleted_earlier);
         document["with_wider_mode"] = json!(seen.wider);
-        document["counted_in_part"] = json!(summary.is_cut);
+        document["counted_in_part"] = json!(summary.is_counted_in_part);
         document["spared"] = spared.collect();
         document["alternative"] = json!(self.alternative(style).map(|(_, command)| command));
         document["reverse"] = json!(self.reversal(style));

@@ -154,7 +154,7 @@ impl Restore {
             may_lack_files: prepared.is_open_ended && has_expired_early(client).await,
             only_missing: self.missing,
             by: self.by.as_deref(),
-            accepts_stand_ins: self.stand_ins || path != to,
+            accepts_stand_ins: self.stand_ins,
         };
         Ok(report.print(out))
     }

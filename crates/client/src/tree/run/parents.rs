@@ -89,12 +89,8 @@ impl Run<'_> {
             } else {
                 continue;
             };
-            let is_plain = |letter: char| letter.is_alphanumeric() || "/._-".contains(letter);
-            let quoted = if top.chars().all(is_plain) {
-                top.to_owned()
-            } else {
-                format!("'{}'", top.replace('\'', r"'\''"))
-            };
+            // A path has no NUL, which is the only thing that cannot be quoted.
+            let quoted = shlex::try_quote(top).unwrap_or_default();
             return Err(Error::FailedPrecondition(format!(
                 "{path} was deleted, too, and would come back without {lost}: run `minfs restore {quoted}` first, or put a copy elsewhere with --to"
             )));

@@ -23,7 +23,7 @@ use crate::domain::blocks::replication;
 use crate::domain::command::{Applied, AttributeChange, Condition, Outcome, Part, Refusal, Target};
 use crate::domain::formats::{WITH_FACTOR_OF_EDITS, WITH_MANY_PIECES};
 use crate::domain::history::past::{ChangeContext, has_versions};
-use crate::domain::history::read_versions::place_at;
+use crate::domain::history::resolve::place_at;
 use crate::domain::names::carry::Operation;
 use crate::domain::names::inodes::check_other_names;
 use crate::domain::state::{Checksums, Entry, Piece, Right, Stamp, UsedRun, WriteState};

@@ -16,6 +16,7 @@
 //! - [`erasure`]: finds and erases everything that a path has had.
 //! - `forget`: erases a single change from the history.
 //! - [`read_versions`]: lists the versions of an S3 object.
+//! - [`resolve`]: resolves a path at a moment, or at a version of an object.
 //! - `change_versions`: creates and deletes the versions of an S3 object.
 //! - [`kept_files`]: iterates over the files in snapshots and over noncurrent versions.
 //! - [`held_space`]: finds the snapshots that keep disk space in use.
@@ -38,6 +39,7 @@ mod lineage;
 pub mod past;
 pub mod past_shares;
 pub mod read_versions;
+pub mod resolve;
 pub mod retention;
 pub mod shedding;
 pub mod thinning;

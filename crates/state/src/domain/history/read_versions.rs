@@ -7,23 +7,14 @@
 //!
 //! Invariant: every version that is found lies at the path of its key, so the rights at that path apply.
 
-use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
 use minfs_proto::objects::imported::{IMPORTED, IMPORTED_MARKER, Imported};
-use minfs_proto::objects::object_keys::{
-    FOLDER, ITSELF, NULL, VERSION_MOMENTS, names_of, stamp_of, version_id,
-};
+use minfs_proto::objects::object_keys::{FOLDER, ITSELF, NULL, names_of, stamp_of, version_id};
 
-use super::past::check_readable;
-use crate::domain::access::rights::Demand;
-use crate::domain::command::{Refusal, Target};
-use crate::domain::formats::{
-    WITH_IMPORTS, WITH_RIGHTS_ON_THE_WAY, WITH_SAFE_UNDO, WITH_VERSION_SEEK, WITH_VERSIONS,
-};
-use crate::domain::state::{Entry, EntryKind, PastEntry, Stamp};
+use crate::domain::formats::{WITH_IMPORTS, WITH_VERSION_SEEK, WITH_VERSIONS};
+use crate::domain::state::{Entry, PastEntry, Stamp};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::buckets::{Versioning, id_of_gateway, is_folder};
-use crate::domain::tree::walk::{Dentry, LastLink, allowed, place_of};
 
 /// When a version is looked up by its stamp, at most this many records are read at the expected position. After that,
 /// the search falls back to reading all versions.
@@ -148,6 +139,8 @@ struct PathLevel {
     folder: Option<Entry>,
     /// The latest end stamp that the next history entry may have, or `None` if the current entry is read next.
     until: Option<Stamp>,
+    /// Whether a directory at this name may have come from elsewhere, with versions of any age.
+    has_arrival: bool,
 }
 
 /// A reader for the current entry and the history entries of an S3 key, newest first.
@@ -162,6 +155,8 @@ pub(crate) struct Records {
     /// Whether the search stops before the first history entry. The current object, if any, is always found before
     /// that.
     only_present: bool,
+    /// Whether the next records may be newer than those that were read already.
+    is_unordered: bool,
 }
 
 impl Records {
@@ -172,6 +167,7 @@ impl Records {
             deleted: None,
             folder: None,
             until: None,
+            has_arrival: false,
         };
         Records {
             names,
@@ -179,6 +175,7 @@ impl Records {
             way: vec![first],
             read: 0,
             only_present: false,
+            is_unordered: false,
         }
     }
 
@@ -212,6 +209,9 @@ impl Records {
                 }
             };
             if let Some((entry, deleted)) = below.filter(|_| depth < self.names.len()) {
+                self.is_unordered |= step.has_arrival;
+                // The entry of a directory has the time of its creation. If it began at that time, it has never moved.
+                step.has_arrival |= entry.since.ms() != entry.mtime_ms;
                 let is_object = self.names[depth + 1..] == [FOLDER] && is_folder(&entry);
                 self.way.push(PathLevel {
                     directory: entry.inode,
@@ -221,6 +221,7 @@ impl Records {
                     // file's name. So pass the folder down.
                     folder: folder.or(is_object.then_some(entry)),
                     until: None,
+                    has_arrival: false,
                 });
             }
             if let Some(kind) = kind.filter(|_| is_last) {
@@ -384,7 +385,7 @@ impl Versions {
     }
 
     /// Returns up to `most` versions that follow the version stored at `seen`. If that version has been deleted
-    /// meanwhile, returns the versions that were stored before `seen`.
+    /// meanwhile, returns every version that may have followed it. Behind a moved directory, that can repeat some.
     pub(crate) fn page<T: ReadTables>(
         mut self,
         tables: &T,
@@ -407,9 +408,10 @@ impl Versions {
         {
             // A moved directory can bring versions of any age, so the stamps may be out of order. Only an exact match
             // with `seen` is a reliable position.
+            let may_follow = self.records.is_unordered || seen.is_none_or(|seen| version.stored < seen);
             if seen.take_if(|seen| *seen == version.stored).is_some() {
                 page.clear();
-            } else if page.len() < most && seen.is_none_or(|seen| version.stored < seen) {
+            } else if page.len() < most && may_follow {
                 page.push(version);
             }
         }
@@ -489,125 +491,4 @@ impl Versions {
             record,
         }
     }
-}
-
-/// Resolves `target` at the moment `at`. A stamp in [`VERSION_MOMENTS`] selects a specific object version instead of a
-/// time.
-///
-/// # Errors
-/// The outer error means that the tables cannot be read. The inner refusal means that the moment has expired, the path
-/// does not exist, or the caller lacks the permission.
-pub fn place_at<T: ReadTables>(
-    tables: &T,
-    demand: Demand<'_>,
-    target: &Target,
-    at: Stamp,
-    last_link: LastLink,
-) -> Result<Result<Dentry, Refusal>, T::Error> {
-    if VERSION_MOMENTS.contains(&at.0) {
-        let stored = Stamp(at.0 - VERSION_MOMENTS.start);
-        let (last, mut earlier) = behind_links(tables, demand, target)?;
-        let mut found = place_of_version(tables, demand, target, last, stored)?;
-        // A symbolic link may have replaced the deleted folder that contains the version. Retry without following that
-        // link.
-        while found.is_err()
-            && tables.counters()?.format >= WITH_SAFE_UNDO
-            && let Some(start) = earlier.pop()
-        {
-            found = place_of_version(tables, demand, target, start, stored)?.or(found);
-        }
-        return Ok(found);
-    }
-    if at != Stamp::PRESENT {
-        allowed!(check_readable(tables, at)?);
-    }
-    let place = place_of(tables, demand, target, at, last_link)?;
-    Ok(place.map_err(|missing| missing.or_not_found(target)))
-}
-
-/// A directory on the path to a target, and the number of path components that lead to that directory.
-type Start = (InodeId, usize);
-
-fn place_of_version<T: ReadTables>(
-    tables: &T,
-    demand: Demand<'_>,
-    target: &Target,
-    (start, behind): Start,
-    stored: Stamp,
-) -> Result<Result<Dentry, Refusal>, T::Error> {
-    let names = Vec::from_iter(target.path.names().skip(behind).map(String::from));
-    let is_behind_link = behind > 0;
-    let demand = if is_behind_link {
-        demand.behind_link()
-    } else {
-        demand
-    };
-    let key = names.join("/");
-    if !demand.is_met(tables, start, &key, None)?
-        || is_behind_link && demand.evades_policy(tables, target, start, &key, None)?
-    {
-        return Ok(Err(demand.refusal(target)));
-    }
-    let found = Versions::new(start, names.clone(), View::default()).find(tables, &version_id(stored.0))?;
-    let mut found = found
-        .filter(|version| !version.is_marker)
-        .map(|version| version.record);
-    // The history also lists entries that are not object versions. Such an entry is identified by the last stamp at
-    // which it was valid.
-    let mut records = Records::new(start, names, View::default());
-    while found.is_none()
-        && tables.counters()?.format >= WITH_SAFE_UNDO
-        && let Some(record) = records.next(tables)?
-    {
-        let is_it =
-            matches!(&record.kind, RecordKind::Past(past) if past.stood() && past.until.before() == stored);
-        found = is_it.then_some(record);
-    }
-    Ok(match found {
-        Some(record) if record.entry().is_shed() => Err(refusals::content_expired(target).into()),
-        Some(record) => Ok(Dentry {
-            directory: record.directory,
-            entry: Some(record.entry().clone()),
-            name: record.name,
-        }),
-        None => Err(Refusal::not_found(format!("not found: {target}"))),
-    })
-}
-
-/// Follows the current symbolic links among the ancestors of `target`. Returns the directory that the last link leads
-/// to, and the earlier starting points. This is needed because a bucket may be a link, or lie below a link.
-fn behind_links<T: ReadTables>(
-    tables: &T,
-    demand: Demand<'_>,
-    target: &Target,
-) -> Result<(Start, Vec<Start>), T::Error> {
-    let names: Vec<String> = target.path.names().map(String::from).collect();
-    let mut last = (target.directory, 0);
-    let mut earlier = Vec::new();
-    let mut directory = target.directory;
-    let demand = if tables.counters()?.format >= WITH_RIGHTS_ON_THE_WAY {
-        demand.to_see()
-    } else {
-        Demand::UNCHECKED
-    };
-    for (index, name) in names.iter().enumerate().take(names.len().saturating_sub(1)) {
-        let mut entry = tables.entry(directory, name)?;
-        let is_link = entry
-            .as_ref()
-            .is_some_and(|entry| matches!(entry.kind, EntryKind::Symlink { .. }));
-        if is_link {
-            let mut link = Target::from(directory);
-            link.path = link.path.child(name);
-            let place = place_of(tables, demand, &link, Stamp::PRESENT, LastLink::Follow)?;
-            entry = place.ok().and_then(|place| place.entry);
-        }
-        let Some(entry) = entry.filter(Entry::is_directory) else {
-            break;
-        };
-        directory = entry.inode;
-        if is_link {
-            earlier.push(std::mem::replace(&mut last, (directory, index + 1)));
-        }
-    }
-    Ok((last, earlier))
 }

@@ -20,7 +20,7 @@ use crate::domain::history::inode_names::{
     Name, count_deleted, other_names, present_other_names, quotas_of_deleted,
 };
 use crate::domain::history::past::{ChangeContext, retire_as};
-use crate::domain::history::read_versions::place_at;
+use crate::domain::history::resolve::place_at;
 use crate::domain::history::thinning::{is_promised, is_unseen};
 use crate::domain::state::{Change, Entry, EntryKind, HIDDEN, Origin, Role, Stamp, Writer};
 use crate::domain::tables::{ReadTables, Tables};

@@ -52,7 +52,7 @@ use crate::domain::history::inode_names::unlinked;
 use crate::domain::history::past::{
     ChangeContext, check_readable, last_that_stood, release, replace, retire, retire_as,
 };
-use crate::domain::history::read_versions::place_at;
+use crate::domain::history::resolve::place_at;
 use crate::domain::state::{Attributes, Change, Directory, Entry, Origin, Right, Role, Stamp};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::buckets::{changes_setting, versioning_at};

@@ -9,7 +9,8 @@ use minfs_proto::objects::object_keys::{
 use super::soundness::decoded;
 use super::*;
 use crate::domain::formats::WITH_VERSIONS;
-use crate::domain::history::read_versions::{View, place_at};
+use crate::domain::history::read_versions::{Versions, View};
+use crate::domain::history::resolve::place_at;
 use crate::domain::objects::listing::{ListItemKind, Position, Question, list};
 use crate::domain::state::Quota;
 
@@ -273,6 +274,30 @@ fn a_restored_directory_has_its_versions_and_no_delete_markers() {
         bucket.apply(op);
     }
     assert_eq!(bucket.sizes("d/k"), [Some(2), None, None, Some(2), Some(1)]);
+}
+
+#[test]
+fn a_listing_goes_on_behind_a_deleted_version_of_a_moved_directory() {
+    let mut bucket = Bucket::enabled();
+    bucket.apply(mkdir("/b/moved"));
+    let id = bucket.apply(of_size("/b/moved/k", 1));
+    let seen = counters(&bucket.storage).last_stamp;
+    for op in [mkdir("/b/d"), of_size("/b/d/k", 2), remove("/b/d", true)] {
+        bucket.apply(op);
+    }
+    bucket.apply(rename("/b/moved", "/b/d", Replace::No));
+    assert_eq!(bucket.sizes("d/k"), [Some(1), None, Some(2)]);
+    bucket.apply(delete_version("d/k", &id, false));
+    let rest = Versions::of_key(InodeId(2), "d/k", View::KEPT);
+    let rest = bucket
+        .storage
+        .reader()
+        .read(|view| rest.page(view, Some(seen), 10));
+    let sizes = rest
+        .unwrap()
+        .into_iter()
+        .map(|it| it.entry().map(|entry| entry.size));
+    assert_eq!(Vec::from_iter(sizes), [None, Some(2)]);
 }
 
 #[test]

@@ -9,7 +9,8 @@ use crate::domain::command::{Purpose, Source, VersionChange, Write, WriteRange};
 use crate::domain::formats::{
     WITH_GUARDED_VERSIONS, WITH_LEASES, WITH_LIMITED_ACTIONS, WITH_SAFE_UNDO, WITH_UNDO_OF_STEPS,
 };
-use crate::domain::history::read_versions::{Versions, View, place_at};
+use crate::domain::history::read_versions::{Versions, View};
+use crate::domain::history::resolve::place_at;
 use crate::domain::state::{BucketLock, Period, RetentionMode, Tenure};
 use crate::domain::tree::buckets::arrival;
 use crate::domain::tree::walk::LastLink;
