@@ -93,6 +93,18 @@ pub(crate) fn settings(mut environment: Values) -> Result<Values, String> {
             environment.extend(value.map(|value| (variables[0].to_owned(), value)));
         }
     }
+    // Error messages quote these URLs, and reach the log.
+    let has_password = |name: &&str| {
+        let url = environment
+            .get(*name)
+            .and_then(|url| url.parse::<http::Uri>().ok());
+        url.is_some_and(|url| url.authority().is_some_and(|it| it.as_str().contains('@')))
+    };
+    if let Some(name) = endpoints.into_iter().chain([STS]).find(has_password) {
+        return Err(format!(
+            "{name} must not contain a user or a password: set {KEY} and {SECRET}"
+        ));
+    }
     Ok(environment)
 }
 
@@ -421,6 +433,20 @@ endpoint_url = https://profile
         ] {
             assert_eq!(with(variables).as_deref(), Ok(expected));
         }
+    }
+
+    #[test]
+    fn an_endpoint_with_a_password_is_refused_without_showing_it() {
+        let variables = [
+            (KEY, "k"),
+            (SECRET, "s"),
+            ("AWS_ENDPOINT_URL", "http://u:hidden@s3"),
+        ];
+        let why = with(&variables).unwrap_err();
+        assert!(
+            why.contains("AWS_ENDPOINT_URL") && !why.contains("hidden"),
+            "{why}"
+        );
     }
 
     #[test]

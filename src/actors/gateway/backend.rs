@@ -298,7 +298,8 @@ impl Backend {
     /// Fails if the file with the encryption key is missing on this node.
     pub fn secrets(&self) -> Result<&Secrets, Refusal> {
         let missing = || {
-            let why = "is missing in `security.dir` of this MetaServer, so it knows no keys: copy it from another one";
+            let why = "is missing in `security.dir` of this MetaServer, so it knows no keys: copy it from another one. \
+                       A cluster gets that file when you secure it (`minfs security init`)";
             Refusal::about_servers(format!("{} {why}", Secrets::FILE))
         };
         self.settings.security.secrets.as_deref().ok_or_else(missing)

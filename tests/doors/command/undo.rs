@@ -201,6 +201,9 @@ async fn ransomware_is_taken_back_beside_a_colleague() {
     let document = scene.restored(&["--at", at, "--by", "evil", "/d"]).await;
     assert_eq!(scene.minfs(&["cat", "/d/*"]).await.1, "abhersnew");
     assert_eq!(document["spared"].as_array().unwrap().len(), 2);
+    anna.change(file("/d/c", b"later", "")).await.unwrap();
+    scene.run_printed(&document["reverse"]).await;
+    assert_eq!(scene.minfs(&["cat", "/d/*"]).await.1, "ciphercipherlaternewpay");
 
     evil.change(file("/d/a", b"cipher", "")).await.unwrap();
     let then = scene.now().await;
@@ -362,4 +365,15 @@ async fn a_folder_is_restored_to_a_moment_before_its_renames() {
     scene.restored(&["--at", &then, "--in-place", "/b/y"]).await;
     assert_eq!(scene.cluster.paths(), ["/b", "/b/y", "/b/y/sub", "/b/y/sub/f"]);
     assert_eq!(scene.cat("/b/y/sub/f").await, "good");
+}
+
+#[tokio::test]
+async fn a_version_that_an_editor_has_set_aside_follows_the_document() {
+    let scene = TestEnv::unused();
+    let save = ["put /v secret", "mv /v /v~", "put /v bad", "rm /v~", "mv /v /w"];
+    scene.run(&save).await;
+    scene.restored(&["/w"]).await;
+    assert_eq!(scene.cat("/w").await, "secret");
+    scene.run(&["rm --forever /w /v~"]).await;
+    assert_eq!(scene.minfs(&["log", "/v"]).await.0, Exit::NotFound);
 }

@@ -411,6 +411,7 @@ impl State {
             session: self.id,
             number,
             steps,
+            sent_ms: crate::moment::now_ms(),
         };
         let answer = client.call(OperationKind::Write, request, |server, mut request| {
             attempts.fetch_add(1, Ordering::Relaxed);

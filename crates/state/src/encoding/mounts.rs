@@ -43,6 +43,7 @@ pub(super) fn session_group_to_proto(group: &SessionGroup) -> v1::SessionRequest
         session: group.session.0,
         number: group.number,
         steps: group.ops.iter().zip(&group.times).enumerate().map(step).collect(),
+        sent_ms: group.sent_ms,
     }
 }
 
@@ -75,6 +76,7 @@ pub fn session_group_from_proto(request: v1::SessionRequest) -> Result<SessionGr
         number: request.number,
         ops,
         times,
+        sent_ms: request.sent_ms,
         returned,
         expected,
     })

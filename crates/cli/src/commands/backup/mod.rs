@@ -168,7 +168,7 @@ impl Backups<'_> {
         let users = self.client.users().await.unwrap_or_default();
         if manifest.sealed_secret.is_none() && users.iter().any(|user| !user.keys.is_empty()) {
             let remedy = if manifest.key_id.is_some() {
-                "upgrade the MetaServers"
+                "make the backup as an administrator, with MetaServers of this release"
             } else {
                 "encrypt the backup with --key-file"
             };

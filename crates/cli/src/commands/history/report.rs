@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use minfs_client::proto::objects::object_keys::VERSIONING;
 use minfs_client::tree::{Action, Alternative, Pair, Prepared, Step, Summary, is_folder};
 use minfs_client::{Error, Moment};
 use minfs_s3::exposure::Exposure;
@@ -45,6 +46,10 @@ pub(super) struct Seen {
     /// The number of entries that stay although they were added after the restored moment.
     added: u64,
     has_files: bool,
+    /// The deleted buckets with versioning that come back.
+    versioned: Vec<String>,
+    /// A path that the restore has changed.
+    pub(super) changed: Option<String>,
 }
 
 impl Seen {
@@ -75,6 +80,12 @@ impl Seen {
         }
         if !self.is_copy {
             self.exposure.add(&self.root, step);
+            if effect == Action::Create && step.pair.node().extended.contains_key(VERSIONING) {
+                self.versioned.push(path.clone());
+            }
+        }
+        if effect != Action::Skip && (self.changed.is_none() || !is_folder(step.pair.node())) {
+            self.changed = Some(path.clone());
         }
         if self.is_dry_run {
             self.changes.push((effect.word(), path.clone()));
@@ -114,6 +125,10 @@ pub(super) struct Report<'a> {
     pub(super) may_lack_files: bool,
     pub(super) only_missing: bool,
     pub(super) by: Option<&'a str>,
+    /// The name under which the history has recorded a restore with `by`.
+    pub(super) restorer: Option<String>,
+    /// The log of an SQLite database, if the restored file has one now or had one at the moment.
+    pub(super) database_log: Option<String>,
     pub(super) accepts_stand_ins: bool,
 }
 
@@ -238,6 +253,15 @@ impl Report<'_> {
             &mut self.summary.without_versions.iter(),
             "comes back without its S3 versions, and without object lock",
         );
+        let is_undeleted = |path: &&String| !self.summary.without_versions.contains(path);
+        add(
+            &mut self.seen.versioned.iter().filter(is_undeleted),
+            "comes back without the S3 versions that were deleted by their ids, if there were any",
+        );
+        add(
+            &mut self.database_log.iter(),
+            "belongs to this database, but is not restored with it: close the database, and restore their folder",
+        );
         add(
             &mut self.summary.with_other_access.iter(),
             "has other access settings than at its deletion, which also apply to the older versions of its objects",
@@ -347,6 +371,18 @@ impl Report<'_> {
         }
         if self.prepared.now.is_some() {
             let at = style.moment(self.before.filter(|at| *at != Moment::PRESENT)?);
+            if self.by.is_some() {
+                // The others go on working, so the reversal must spare them, too.
+                let restorer = self.restorer.as_ref()?;
+                return Some(command(&[
+                    "restore",
+                    "--at",
+                    &at,
+                    "--by",
+                    restorer,
+                    &self.seen.to,
+                ]));
+            }
             return Some(command(&[
                 "restore",
                 "--at",

@@ -92,6 +92,28 @@ async fn explain_nothing(client: &Client, path: &str, why: &mut String) {
     }
 }
 
+/// Returns the user who has changed `path` first after the moment `before`.
+async fn first_user_after(client: &Client, path: &str, before: Option<Moment>) -> Option<String> {
+    let changes = Changes::read(client, path, before).await.ok()?;
+    Some(changes.events().into_iter().next()?.user)
+}
+
+/// Returns the path of the write-ahead log that SQLite keeps or has kept beside the restored file. The file alone then
+/// lacks the last commits.
+async fn database_log(client: &Client, prepared: &Prepared, to: &str) -> Option<String> {
+    if prepared.then.kind() != Kind::File {
+        return None;
+    }
+    for (at, database) in [(prepared.at, prepared.from.path.as_str()), (Moment::PRESENT, to)] {
+        let log = format!("{database}-wal");
+        let client = client.at(at).on_stand_in(|_, _| ());
+        if matches!(client.find(log.as_str()).await, Ok(Some(node)) if node.size > 0) {
+            return Some(log);
+        }
+    }
+    None
+}
+
 /// Prints the latest bursts of changes below the existing directory at `path`, each with the command that takes it back.
 async fn offer_bursts(client: &Client, out: &Output, path: &str) {
     let Ok(Ok(changes)) = tokio::time::timeout(SEARCH, Changes::read(client, path, None)).await else {
@@ -143,6 +165,15 @@ impl Restore {
                 .find(is_replaced)
                 .map(|it| Moment::of_change(it.at));
         }
+        let mut restorer = None;
+        if let Some(changed) = seen
+            .changed
+            .as_ref()
+            .filter(|_| self.by.is_some() && !self.dry_run)
+        {
+            restorer = first_user_after(client, changed, before).await;
+        }
+        let database_log = database_log(client, &prepared, &to).await;
         let report = Report {
             typed: self.to.as_ref().unwrap_or(&self.path),
             path: &path,
@@ -154,6 +185,8 @@ impl Restore {
             may_lack_files: prepared.is_open_ended && has_expired_early(client).await,
             only_missing: self.missing,
             by: self.by.as_deref(),
+            restorer,
+            database_log,
             accepts_stand_ins: self.stand_ins,
         };
         Ok(report.print(out))

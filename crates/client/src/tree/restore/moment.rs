@@ -73,7 +73,7 @@ pub(super) fn saves(timeline: &[Version], kind: Kind) -> Vec<&Version> {
         position = restored;
     }
     let earlier = versions.into_iter().skip(position + 1);
-    let mut saves = Vec::from_iter(earlier.filter(|(version, _)| !version.is_interim));
+    let mut saves = Vec::from_iter(earlier.filter(|(version, _)| !version.is_interim && !version.is_expired));
     saves.sort_by_key(|(_, node)| kind == Kind::File && node.size == 0);
     saves.into_iter().map(|(version, _)| version).collect()
 }
@@ -102,7 +102,8 @@ pub(super) struct Refill {
     pub(super) added: BTreeMap<u64, Selection>,
     /// The files that come back although a pause or a write followed their deletion, so that it may have been meant.
     pub(super) deleted_earlier: Vec<String>,
-    /// The number of older files that the last writer has deleted, and the moment before that. They do not come back.
+    /// The number of older files that were deleted during or just before the last write, and the moment before that. They
+    /// do not come back.
     pub(super) left_out: Option<(u64, Moment)>,
     /// Whether the last write has expired from the history, so that the deletion may have begun before the history does.
     pub(super) is_open_ended: bool,
@@ -162,7 +163,29 @@ pub(super) fn refill(changes: &Changes) -> Option<Refill> {
     };
     let began = burst_before(&events[..after_write]).unwrap_or(written).before();
     add_deleted_before(changes, &mut refill, began, written, first_pause.is_some());
+    if let Some((count, before)) = deleted_until(&events, began) {
+        let later = refill.left_out.map_or(0, |(count, _)| count);
+        refill.left_out = Some((count + later, before));
+    }
     Some(refill)
+}
+
+/// Counts the files of the bursts directly before `end` that have only deleted, and returns the moment before them. They
+/// may be the first part of a deletion that a write has interrupted.
+fn deleted_until(events: &[Event], end: Moment) -> Option<(u64, Moment)> {
+    let (earlier, later) = events.split_at(events.partition_point(|it| it.at.number() <= end.number()));
+    let written = earlier.iter().rposition(|it| it.effect != Effect::Deleted);
+    let after_write = &earlier[written.unwrap_or(0)..];
+    let pause = after_write
+        .windows(2)
+        .position(|pair| is_pause(pair[0].at, pair[1].at))?;
+    let deletions = &after_write[pause + 1..];
+    let reused: HashSet<_> = later.iter().map(|it| &it.path).collect();
+    let files = deletions
+        .iter()
+        .filter(|it| !it.is_folder && !reused.contains(&it.path));
+    let count = files.count() as u64;
+    (count > 0).then(|| (count, deletions[0].at.before()))
 }
 
 /// Returns the first change of the burst that ends with the last of `events`.
@@ -290,6 +313,18 @@ mod tests {
         let refill = refill(&history(&lines)).unwrap();
         assert_eq!(refill.left_out, Some((1, Moment::of_change(stamp(9000) - 1))));
         assert!(refill.added.is_empty());
+    }
+
+    #[test]
+    fn a_deletion_before_the_last_write_is_counted() {
+        let lines = [
+            "/ 1 a 20001 a",
+            "/a 10 a 5000 a",
+            "/b 20 a 20000 a",
+            "/log 9000 a 20000 a",
+        ];
+        let refill = refill(&history(&lines)).unwrap();
+        assert_eq!(refill.left_out, Some((1, Moment::of_change(stamp(5000) - 1))));
     }
 
     #[test]

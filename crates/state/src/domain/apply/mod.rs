@@ -31,7 +31,7 @@ use self::work::{MAX_WORK, Metered, Stop, allowance};
 use crate::domain::access::rights::Access;
 use crate::domain::access::users;
 use crate::domain::command::{Applied, ClientOp, Command, Condition, Expected, Group, Op, Outcome, Refusal};
-use crate::domain::formats::{WITH_CLOCK_CORRECTIONS, WITH_LEASES, WITH_LIMITS};
+use crate::domain::formats::{WITH_CLOCK_CORRECTIONS, WITH_EVERY_SAVE, WITH_LEASES, WITH_LIMITS};
 use crate::domain::history::past::ChangeContext;
 use crate::domain::mounts::claims::Leases;
 use crate::domain::mounts::{bookings, leases, sessions};
@@ -175,6 +175,11 @@ fn perform<T: Tables>(tables: &mut Metered<'_, T>, command: &Command) -> Result<
                     group.returned.contains(&n),
                     group.expected.get(&n),
                 ));
+                let first = if counters.format >= WITH_EVERY_SAVE {
+                    counters.stamp_of_queued(now, group.waited_ms(n))
+                } else {
+                    first
+                };
                 perform_with_stamp(tables, command, &access, began, first, step, &group.ops[n])
             };
             let is_last = |n, answer: &Applied| {

@@ -32,11 +32,27 @@ pub struct SessionGroup {
     pub ops: Vec<ClientOp>,
     /// The time of each step, by the client's clock.
     pub times: Vec<Time>,
+    /// When the client made the request, in Unix milliseconds by the same clock; 0 if unknown.
+    pub sent_ms: i64,
     /// The indices of the steps that the mount queued under a write lease, and whose system calls have already
     /// returned. If such a step fails, no later step is applied.
     pub returned: BTreeSet<usize>,
     /// The preconditions of the steps that have any, by step index.
     pub expected: BTreeMap<usize, Expected>,
+}
+
+impl SessionGroup {
+    /// Returns for how many milliseconds step `n` has waited in the mount after its system call had returned.
+    pub(crate) fn waited_ms(&self, n: usize) -> i64 {
+        /// A longer wait may be a jump of the mount's clock, which must not date a change before it was made.
+        const MAX_MS: i64 = 2000;
+        let waited = self.sent_ms.saturating_sub(self.times[n].ms);
+        if !self.returned.contains(&n) || waited > MAX_MS {
+            return 0;
+        }
+        // Both times are rounded down, so the wait may be a millisecond shorter.
+        waited.saturating_sub(1).max(0)
+    }
 }
 
 /// Facts that the kernel or the mount checked before it sent a change, and that must still hold when the change is

@@ -154,6 +154,15 @@ impl Counters {
         }
     }
 
+    /// Returns the stamp for a change that a mount has kept queued for `waited_ms`. A read at the time when the program
+    /// made the change then finds it, unless other changes were stored meanwhile.
+    pub(crate) fn stamp_of_queued(&self, now_ms: i64, waited_ms: i64) -> Stamp {
+        if self.correction_at(now_ms).is_some() {
+            return self.next_stamp(now_ms, 0);
+        }
+        self.last_stamp.next(now_ms - waited_ms)
+    }
+
     /// Records that a change at `now_ms` has got `stamp`.
     pub(crate) fn record_stamp(&mut self, stamp: Stamp, now_ms: i64) {
         if self.correction_at(now_ms).is_some() {

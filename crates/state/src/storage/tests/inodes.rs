@@ -72,6 +72,7 @@ impl Rig {
         let ops: Vec<_> = ops.iter().flat_map(Op::client_ops).cloned().collect();
         let times = vec![Time { ms: self.now, ns: 7 }; ops.len()];
         Op::Session(SessionGroup {
+            sent_ms: 0,
             returned: Default::default(),
             expected: Default::default(),
             session,

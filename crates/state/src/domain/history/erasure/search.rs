@@ -19,6 +19,7 @@ use crate::domain::access::rights::{Access, Demand};
 use crate::domain::command::{Refusal, Target};
 use crate::domain::history::inode_names::Name;
 use crate::domain::history::lineage::{past_at, predecessor, renamed_from};
+use crate::domain::history::timeline::renames::set_aside;
 use crate::domain::history::timeline::{Found, Span, Timeline};
 use crate::domain::state::{Entry, Right, Stamp};
 use crate::domain::tables::{ExpiryKey, ReadTables};
@@ -295,8 +296,13 @@ impl Search {
             return Ok(());
         }
         self.take(tables, &key, &past.entry, path)?;
-        let before = predecessor(tables, (key.directory, &key.name), &past.entry)?;
-        self.former.extend(before.map(|(key, _)| (key, path)));
+        let place = (key.directory, key.name.as_str());
+        let before = match predecessor(tables, place, &past.entry)? {
+            Some((_, before)) => Some(before),
+            None => set_aside(tables, key.directory, &key.name, past.entry.first())?,
+        };
+        self.former
+            .extend(before.map(|before| (key_of(place, before.until), path)));
         self.entries.insert(key, path);
         Ok(())
     }

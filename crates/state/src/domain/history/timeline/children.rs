@@ -133,7 +133,7 @@ impl Children {
         }
         let directories = std::iter::once(directory).chain(entry.is_directory().then_some(entry.inode));
         Ok(Span {
-            readable_at: readable_at(tables, directories, since, last, kept)?.filter(|_| !entry.is_shed()),
+            readable_at: readable_at(tables, directories, since, last, kept)?,
             former_path: None,
             directory,
             name,

@@ -14,7 +14,8 @@
 //! ```
 //!
 //! A rename that replaces a file starts no branch: that is how editors save, and people mean the name. A branch ends
-//! where its file or folder began, because earlier entries of that name were other files.
+//! where its file or folder began, because earlier entries of that name were other files, unless an editor has
+//! set them aside as `NAME~`.
 //!
 //! Invariants:
 //!
@@ -29,7 +30,7 @@ use minfs_proto::ids::InodeId;
 use minfs_proto::objects::object_keys::VERSION_MOMENTS;
 use minfs_proto::path::CleanPath;
 
-use self::renames::{Source, path_at, source_of};
+use self::renames::{Source, path_at, set_aside, source_of};
 use crate::domain::access::rights::{Demand, real_path};
 use crate::domain::command::{Refusal, Target};
 use crate::domain::state::{Change, Entry, EntryKind, PastEntry, Role, Stamp};
@@ -52,7 +53,8 @@ pub struct Span {
     pub since: Stamp,
     /// The change that ended the span, or `None` if it lasts. It may be a change of a directory above the entry.
     pub end: Option<End>,
-    /// The latest moment at which a read returns the entry, or `None` if the entry only waits for its removal.
+    /// The latest moment at which a read returns the entry, or `None` if the entry only waits for its removal. An entry
+    /// whose content has expired early has such a moment, too.
     pub readable_at: Option<Stamp>,
     /// The absolute path that the entry had, if that is not the path which was asked for.
     pub former_path: Option<String>,
@@ -187,7 +189,11 @@ impl Timeline {
         let way = links_at(tables, lookups, branch.at, place.is_ok())?;
         let first = way.first().and_then(|link| link.entry.as_ref());
         let is_over = match branch.follows {
-            Follows::Name => first.is_none(),
+            Follows::Name if first.is_some() => false,
+            Follows::Name => {
+                let name = &branch.target.path.as_str()[1..];
+                set_aside(tables, branch.target.directory, name, branch.at)?.is_none()
+            }
             Follows::Folder(inode) => first.is_some_and(|entry| entry.inode != inode),
             Follows::Path | Follows::Inside => false,
         };
@@ -315,8 +321,7 @@ impl Timeline {
         let source = readable_source(tables, demand, directory, &name, &entry, since)?;
         Ok(Found::Span(Box::new(Span {
             end: ends.min_by_key(|end| end.at).cloned(),
-            readable_at: readable_at(tables, directories, since, branch.at, kept)?
-                .filter(|_| !entry.is_shed()),
+            readable_at: readable_at(tables, directories, since, branch.at, kept)?,
             directory,
             name,
             entry,

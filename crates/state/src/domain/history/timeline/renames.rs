@@ -8,7 +8,7 @@ use minfs_proto::ids::InodeId;
 
 use super::End;
 use crate::domain::access::rights::Demand;
-use crate::domain::state::{Change, Entry, ExpiryKey, Stamp};
+use crate::domain::state::{Change, Entry, ExpiryKey, PastEntry, Stamp};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::walk::{check_horizon, entry_at};
 
@@ -65,6 +65,22 @@ pub fn source_of<T: ReadTables>(
         position = key;
     }
     Ok(None)
+}
+
+/// Returns the last entry that `name` had up to `at`, if it was a file that a rename has set aside as `name~`. Editors such
+/// as vim do that before they write a new file, so the next file at `name` is a later version of the same document.
+pub(crate) fn set_aside<T: ReadTables>(
+    tables: &T,
+    directory: InodeId,
+    name: &str,
+    at: Stamp,
+) -> Result<Option<PastEntry>, T::Error> {
+    let past = tables.past_before(directory, name, at)?;
+    let Some(past) = past.filter(|past| past.ended_by == Change::Renamed && past.entry.is_file()) else {
+        return Ok(None);
+    };
+    let aside = entry_at(tables, directory, &format!("{name}~"), past.until)?;
+    Ok(aside.filter(|aside| aside.first() == past.until).map(|_| past))
 }
 
 /// Returns the parent, the name and the entry that the directory `inode` had at `at`. Returns `None` if it did not exist,

@@ -141,6 +141,7 @@ impl Mount {
     fn write(&mut self, write: Write) -> Applied {
         self.requests += 1;
         let group = SessionGroup {
+            sent_ms: 0,
             returned: Default::default(),
             expected: Default::default(),
             session: self.session,

@@ -211,6 +211,41 @@ fn a_reader_gets_no_write_lease_and_recalls_nothing_by_a_change() {
 }
 
 #[test]
+fn a_returned_step_is_dated_back_by_its_wait_whatever_the_mount_s_clock_shows() {
+    let (mut rig, session) = leased(Mode::Write);
+    let format = crate::domain::formats::WITH_EVERY_SAVE;
+    rig.ok(UpkeepOp::RaiseFormat { format });
+    let reserve = mount(MountOp::Lease(LeaseOp::Reserve { lacks_space: false }));
+    rig.step(session, reserve).unwrap();
+    let directory = rig.handle("/a/b").inode;
+    let names = ["/jumped", "/early", "/late"];
+    let steps = names.map(|name| {
+        let target = Target {
+            directory,
+            ..target(name)
+        };
+        Op::from(ClientOp::Create {
+            target,
+            kind: NewKind::Directory,
+            attributes: AttributeChange::default(),
+        })
+    });
+    // The first step is alone in its request, because it leaves no earlier stamp for the others.
+    for (number, range, waits) in [(300, 0..1, &[9000][..]), (301, 1..3, &[81, 21])] {
+        rig.now += 200;
+        let Op::Session(mut group) = rig.request(session, number, &steps[range]) else {
+            unreachable!()
+        };
+        group.returned = (0..waits.len()).collect();
+        group.sent_ms = 5_000_000;
+        group.times = Vec::from_iter(waits.iter().map(|wait| Time::of_ms(5_000_000 - wait)));
+        rig.ok(Op::Session(group));
+    }
+    let age = |name| rig.now - find(&rig.storage, &format!("/a/b{name}")).unwrap().since.ms();
+    assert_eq!(names.map(age), [201, 80, 20]);
+}
+
+#[test]
 fn returned_steps_take_reserved_inodes_stop_at_a_refusal_and_keep_their_bytes() {
     let (mut rig, session) = leased(Mode::Write);
     let reserve = mount(MountOp::Lease(LeaseOp::Reserve { lacks_space: false }));

@@ -248,6 +248,7 @@ impl World {
         self.session.1 += 1;
         let (session, number) = self.session;
         Some(Op::Session(SessionGroup {
+            sent_ms: 0,
             returned: Default::default(),
             expected: Default::default(),
             session,
