@@ -138,12 +138,18 @@ pub(super) fn record_origin(
     })
 }
 
-/// Removes the keys, users and rights that were taken away after the backup.
+/// Removes the keys, users and rights that were taken away after the backup. Returns the paths of the buckets whose public
+/// ACLs are blocked.
 pub(super) fn repeat_revocations(
     storage: &mut Storage,
     revocations: &Revocations,
-) -> Result<(), StorageError> {
-    edit(storage, |txn| revocations.repeat(txn, own_ms()))
+) -> Result<Vec<String>, StorageError> {
+    let mut blocked = Vec::new();
+    edit(storage, |txn| {
+        blocked = revocations.repeat(txn, own_ms())?;
+        Ok(())
+    })?;
+    Ok(blocked)
 }
 
 /// Makes the users' access keys usable at the new site. `former` is the backup's `secrets.key`. If the directory

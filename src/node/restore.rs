@@ -42,6 +42,7 @@ use chrono::Utc;
 use futures::future::join_all;
 use minfs_backup::records::Records;
 use minfs_backup::{BackupLocation, Manifest};
+use minfs_client::{Client, Options, Source};
 use minfs_daemon::disk::durable::{self, DirectoryLock};
 use minfs_daemon::disk::free_space::FreeSpace;
 use minfs_security::{Role, Tls};
@@ -222,7 +223,10 @@ impl Restoration {
             .members
             .iter()
             .map(|(name, address)| (address, name));
-        let running = restoration.node.running(members).await?;
+        let mut running = restoration.node.running(members).await?;
+        if running.is_empty() {
+            running = restoration.node.registered().await?;
+        }
         if !running.is_empty() {
             let why = format!(
                 "MetaServers with data answer: {}. Their data are newer than the backup. If a majority is left, start it. If not, use \
@@ -313,7 +317,14 @@ impl Restoration {
             self.place.read(&self.manifest, put).await?;
             new_site::renew_history(storage)?;
             new_site::record_origin(storage, &epoch.to_string(), &self.manifest)?;
-            new_site::repeat_revocations(storage, &self.revocations)?;
+            let blocked = new_site::repeat_revocations(storage, &self.revocations)?;
+            if !blocked.is_empty() {
+                eprintln!(
+                    "warning: objects may have been made private after this backup, so public ACLs have no effect in {}. To \
+                     allow them again, remove IgnorePublicAcls from the bucket's public access block",
+                    blocked.join(", ")
+                );
+            }
             if self.manifest.content.is_some() {
                 new_site::leave_behind(storage, self.is_new_site)?;
             }
@@ -363,6 +374,34 @@ impl FirstNode {
         let answers: Result<Vec<_>, PeerError> = join_all(answers).await.into_iter().collect();
         let answers = answers.map_err(|PeerError(why)| io::Error::other(why))?;
         Ok(answers.into_iter().flatten().collect())
+    }
+
+    /// Returns the addresses of the MetaServers with data that are registered in this node's etcd. The restored cluster would
+    /// take their place there, and with it their clients and DataServers.
+    async fn registered(&self) -> io::Result<Vec<String>> {
+        let settings = &self.settings;
+        let endpoints = settings.config.etcd.endpoints.clone();
+        if endpoints.is_empty() {
+            return Ok(Vec::new());
+        }
+        let tls = Tls::open_server(&settings.security(), Role::MetaServer, Some(&settings.name));
+        let options = Options {
+            tls: tls.map_err(io::Error::other)?,
+            timeout: PEER_TIMEOUT,
+            ..Options::default()
+        };
+        // After a disaster, etcd is empty or does not run yet.
+        let Ok(client) = Client::connect(Source::Etcd(endpoints), options).await else {
+            return Ok(Vec::new());
+        };
+        let mut found = Vec::new();
+        for address in client.addresses() {
+            let status = client.node_status(&address, PEER_TIMEOUT).await;
+            if status.is_ok_and(|status| !status.cluster_id.is_empty()) {
+                found.push(format!("{address}, which is registered in etcd"));
+            }
+        }
+        Ok(found)
     }
 
     /// Builds the data directory from the state that `fill` writes, and begins a new epoch of `cluster`. Returns the

@@ -172,8 +172,8 @@ impl Revocations {
         }
     }
 
-    /// Takes the same access away in the restored `tables`.
-    pub(super) fn repeat<T: Tables>(&self, tables: &mut T, now_ms: i64) -> Result<(), T::Error> {
+    /// Takes the same access away in the restored `tables`. Returns the paths of the buckets whose public ACLs are blocked.
+    pub(super) fn repeat<T: Tables>(&self, tables: &mut T, now_ms: i64) -> Result<Vec<String>, T::Error> {
         for (name, admission) in &self.revoked {
             match admission {
                 Admission::User | Admission::SignIns { .. } => users::delete(tables, now_ms, name)?,

@@ -51,6 +51,11 @@ fn restores_and_moves() {
 }
 
 #[test]
+fn policies_at_all_doors() {
+    run(&["test_doors"]);
+}
+
+#[test]
 fn followers() {
     run(&["test_follow"]);
 }

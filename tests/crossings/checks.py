@@ -207,8 +207,9 @@ def only_those_who_may_can_read(world):
     for path in tree.files():
         readers = [("a stranger", site.read_as_stranger, tree.is_public(path))]
         if world.is_due(path):
+            may_in_console = bucket_of(path) in world.writable and not tree.has_statement("Deny", path)
             readers.append(("the writer, through S3,", site.writers_s3.read, writer_may_read(world, path)))
-            readers.append(("the writer, in the console,", site.writers_console.read, bucket_of(path) in world.writable))
+            readers.append(("the writer, in the console,", site.writers_console.read, may_in_console))
         for who, read, may in readers:
             content = got(read, path)
             assert content == (tree[path].content if may else None), f"{who} gets {short(content)} of {path}"

@@ -13,9 +13,8 @@ from table import carry, copy_of_folder
 
 
 def denied(world, door, *paths):
-    """A `Deny` binds the writer, and only in S3."""
-    is_bound = door.user == WRITER and isinstance(door, S3)
-    return "denied" if is_bound and any(world.tree.has_statement("Deny", path) for path in paths) else None
+    """A `Deny` binds the writer. The other doors belong to an administrator."""
+    return "denied" if door.user == WRITER and any(world.tree.has_statement("Deny", path) for path in paths) else None
 
 
 def refusal_to_end(world, door, path):

@@ -61,7 +61,7 @@ def changes_of(world, door, top, moment, deletes):
 
 def learn_acls(world, door, changes):
     """An ACL has ended if its folder was renamed, unless a restore has made a copy of that folder. It has also ended if the
-    writer has restored its file, unless the folder has come back untouched. The model cannot tell which."""
+    writer has restored its file, unless the bucket lets writers publish. The model asks S3 in both cases."""
     tree = Tree(world.tree)
     tree.apply(changes)
     for path, file in changes.items():

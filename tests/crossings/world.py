@@ -47,7 +47,12 @@ class World:
         site = self.site
         doors = [site.s3, site.command, site.mount, site.console]
         if "writer" in self.features and paths and all(bucket_of(path) in self.writable for path in paths):
-            doors += [site.writers_s3, site.writers_console]
+            doors.append(site.writers_s3)
+            # Outside S3, a `Deny` also refuses what only may reach a denied key. The model does not follow that.
+            trees = [self.tree, *self.snapshots.values()]
+            buckets = [tree[bucket_of(path)] for tree in trees for path in paths if bucket_of(path) in tree]
+            if not any(effect == "Deny" for bucket in buckets for effect, _ in bucket.policy):
+                doors.append(site.writers_console)
         return [door for door in doors if hasattr(door, method)]
 
     def content(self):

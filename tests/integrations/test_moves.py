@@ -97,7 +97,7 @@ class Moves(unittest.TestCase):
         self.s3.put_object(Bucket="files", Key="shared", Body=b"text", GrantRead="id=carl")
         self.site.minfs("user", "delete", "carl")
         for command in (["user", "add", "carl"], ["apply", sites.saved({"users": {"carl": {}}})]):
-            self.assertIn(b"the policy of files, the ACL of files/shared", self.site.attempt(*command).stderr)
+            self.assertIn(b"the policy of /files, the ACL of /files/shared", self.site.attempt(*command).stderr)
         self.s3.delete_bucket_policy(Bucket="files")
         self.s3.put_object_acl(Bucket="files", Key="shared", ACL="private")
         self.site.minfs("user", "add", "carl")

@@ -203,6 +203,17 @@ impl BackupLocation {
                 Some(newest) => newest.clone(),
                 None => self.find(name.clone(), needs_content).await?,
             };
+            // Anybody who can write to the location can add an unencrypted backup, or put one in the place of another.
+            if self.has_key() && manifest.key_id.is_none() {
+                let lacks = format!(
+                    "{self}/{} is not encrypted, so the key does not prove who made it",
+                    manifest.name
+                );
+                if name.is_none() {
+                    return Err(Error::Key(format!("{lacks}. To take it all the same, name it")));
+                }
+                newer.push(format!("{lacks}."));
+            }
             let (chosen, damage) = match name {
                 Some(_) => (manifest.clone(), None),
                 None => self.with_later_steps(&manifest, &candidates).await?,

@@ -227,6 +227,13 @@ impl Client {
         self.inner.servers.addresses()
     }
 
+    /// Makes the next request try the MetaServer at `addr` first. Does nothing unless that is one of [`Self::addresses`].
+    pub fn prefer(&self, addr: &str) {
+        if let Some(index) = self.inner.servers.find(addr) {
+            self.inner.servers.prefer(index);
+        }
+    }
+
     /// Returns a client that reads the file system as it was at `moment`. This affects [`Self::stat`], [`Self::list`]
     /// and all other reads of files and directories. Changes still apply to the present. The call is cheap.
     ///

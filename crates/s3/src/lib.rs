@@ -13,21 +13,20 @@
 //!
 //! 1. `settings`: the configuration of a gateway, including its resource limits
 //! 2. `memory`: the budgets that limit the memory used by requests
-//! 3. `policy`: evaluates the bucket policy and the ACLs for a request
-//! 4. `store`: stores buckets and objects as directories and files, without using any type of the `s3s` crate
-//! 5. `events`: notifies webhooks of changed objects
-//! 6. `handlers`: one function for each S3 operation, grouped by subject
-//! 7. [`presign`]: computes signatures, and creates presigned URLs for `minfs share`
-//! 8. `http`: connections, monitoring, host names and request signatures
-//! 9. [`public`]: shows and changes which paths are public, for `minfs public` and the console
-//! 10. [`exposure`]: finds the paths that a restore would make public
-//! 11. [`rights`]: lists what policies and ACLs give to one user, for `minfs user show`
-//! 12. [`new_users`]: refuses a new user who would inherit the policies or ACLs of a deleted one
-//! 13. [`setup`]: configures a bucket as a file describes it, for `minfs apply`
-//! 14. [`import`]: copies buckets from another S3 server, for `minfs import`
-//! 15. `fuzzing`: the fuzz targets, which are not compiled into any server
+//! 3. `store`: stores buckets and objects as directories and files, without using any type of the `s3s` crate
+//! 4. `events`: notifies webhooks of changed objects
+//! 5. `handlers`: one function for each S3 operation, grouped by subject
+//! 6. [`presign`]: computes signatures, and creates presigned URLs for `minfs share`
+//! 7. `http`: connections, monitoring, host names and request signatures
+//! 8. [`public`]: shows and changes which paths are public, for `minfs public` and the console
+//! 9. [`exposure`]: finds the paths that a restore would make public
+//! 10. [`rights`]: lists what policies and ACLs give to one user, for `minfs user show`
+//! 11. [`setup`]: configures a bucket as a file describes it, for `minfs apply`
+//! 12. [`import`]: copies buckets from another S3 server, for `minfs import`
+//! 13. `fuzzing`: the fuzz targets, which are not compiled into any server
 //!
-//! [`object_keys`](minfs_client::proto::objects::object_keys) explains how object keys map to paths.
+//! [`object_keys`](minfs_client::proto::objects::object_keys) explains how object keys map to paths, and
+//! [`minfs_policy`] evaluates bucket policies and ACLs.
 
 mod events;
 pub mod exposure;
@@ -37,8 +36,6 @@ mod handlers;
 mod http;
 pub mod import;
 mod memory;
-pub mod new_users;
-mod policy;
 pub mod presign;
 pub mod public;
 pub mod rights;
@@ -57,13 +54,13 @@ use minfs_client::Client;
 use minfs_client::files::{Files, TransferOptions};
 pub use minfs_client::keys::{self, ClusterKeys, Key, Keys, OneKey};
 pub use minfs_client::proto::objects::object_keys::is_bucket_name;
+use minfs_policy as policy;
 use tokio::net::TcpListener;
 
 pub use self::events::may_be_partial;
 pub use self::events::targets::Webhooks;
 use self::http::gateway::Gateway;
 use self::http::guard::Guard;
-pub use self::policy::narrowing::narrowed_access;
 pub use self::settings::Settings;
 pub use self::store::attributes::Described;
 pub use self::store::changes::delete::EVENTS;

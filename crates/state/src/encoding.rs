@@ -13,7 +13,7 @@ use minfs_proto::ids::{BlockId, ServerId};
 use minfs_proto::raft as pb;
 use prost::Message;
 
-use crate::domain::command::{ClientOp, Command, LockAction, MountOp, Op, Purpose, UpkeepOp};
+use crate::domain::command::{ClientOp, Command, Limit, LockAction, MountOp, Op, Purpose, Subject, UpkeepOp};
 use crate::domain::formats;
 use crate::domain::state::{BlockRun, Erasure, ServerMode, ServerStatus};
 
@@ -129,6 +129,15 @@ pub fn fit_to_format(op: &mut Op, format: u32) {
         {
             *action = LockAction::Take;
         }
+    }
+}
+
+/// Removes the limits of `subject` that `format` does not know. They have no effect in that format.
+pub fn fit_subject_to_format(subject: &mut Subject, format: u32) {
+    if let Subject::User(credential) = subject
+        && format < formats::WITH_DENIALS
+    {
+        credential.limits.retain(|limit| *limit != Limit::Untrusted);
     }
 }
 

@@ -24,6 +24,7 @@ use super::call::Call;
 
 use super::leases::Recaller;
 use super::neighbours::GatewayNeighbours;
+use super::operators::new_users::PausedSearch;
 use super::routing::leadership::Leadership;
 
 use super::audit::record::{self, DONE, Trace};
@@ -72,6 +73,7 @@ pub(super) struct Backend {
     pub outdated_log: LogThrottle,
     /// The time in the name of the last backup that this node has begun, in Unix milliseconds.
     pub last_backup_ms: AtomicI64,
+    pub paused_search: PausedSearch,
 
     /// The logger for slow requests, or `None` if they are not logged.
     slow: Option<Arc<SlowRequests>>,
@@ -111,6 +113,7 @@ impl Backend {
             guesses: Guesses::default(),
             outdated_log: LogThrottle::default(),
             last_backup_ms: AtomicI64::new(0),
+            paused_search: PausedSearch::default(),
 
             stopping,
         })

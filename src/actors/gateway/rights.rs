@@ -129,10 +129,7 @@ impl Reader {
         target: &Target,
     ) -> Result<(), ScanError> {
         let look = self.look(view)?;
-        if !look.demand().is_met(view, directory, name, None)? {
-            return Err(look.demand().refusal(target).into());
-        }
-        Ok(())
+        Ok(look.demand().check(view, (directory, name), None, target)??)
     }
 }
 

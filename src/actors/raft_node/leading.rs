@@ -10,7 +10,7 @@ use minfs_raft::types::{Batch, BatchOutcome};
 use minfs_state::domain::blocks::placement::MIN_CODED_BYTES;
 use minfs_state::domain::command::{AllocationPlan, ClientOp, LeaseOp, MountOp, Op, Outcome, Refusal};
 use minfs_state::domain::state::Tenure;
-use minfs_state::encoding::{encode_batch, fit_to_format, format_of};
+use minfs_state::encoding::{encode_batch, fit_subject_to_format, fit_to_format, format_of};
 
 use super::consensus::{ReadIndexError, WriteError};
 use super::messages::ProposeError;
@@ -68,6 +68,7 @@ impl RaftNodeActor {
             let ms = now.saturating_duration_since(self.in_role_since).as_millis() as u64;
             let mut batch = self.queue.next_batch(now, |command| {
                 fit_to_format(&mut command.op, format);
+                fit_subject_to_format(&mut command.caller.subject, format);
                 // A member of the previous release would stop at a command that is newer than the state's format.
                 if format_of(command) > format {
                     return Err(ProposeError::Refused(refusals::format_not_raised().into()));

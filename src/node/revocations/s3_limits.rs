@@ -4,10 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use minfs_policy::narrowing::{narrowed_access, without_public_access, without_public_acls};
 use minfs_proto::ids::InodeId;
-use minfs_s3::narrowed_access;
 
 use super::admissions::{Admission, Admissions};
+use crate::domain::access::bucket_index::{note_settings, settings_of};
+use crate::domain::access::rights::real_path;
+use crate::domain::objects::acls::Search;
 use crate::domain::state::Index;
 use crate::domain::tables::Tables;
 
@@ -18,20 +21,28 @@ pub(super) struct S3Limits {
     buckets: BTreeMap<InodeId, (String, Vec<u8>)>,
     /// The stored `s3_actions`, by user.
     actions: BTreeMap<String, String>,
+    /// Whether a newer state exists, in which any object may have become private.
+    is_outdated: bool,
 }
 
 impl S3Limits {
-    /// Adds what `newest` has taken away from the restored backup `own`. A bucket that `newest` lacks stays as it was.
+    /// Adds what `newest` has taken away from the restored backup `own`. A bucket that `newest` lacks is not public.
     pub fn add(&mut self, own: &Admissions, newest: &Admissions) {
+        self.is_outdated = true;
         for (inode, (name, _)) in own.buckets.iter().chain(&newest.buckets) {
-            if !own.directories.contains(inode) || !newest.directories.contains(inode) {
+            if !own.directories.contains(inode) {
                 continue;
             }
             let so_far = self
                 .buckets
                 .get(inode)
                 .map_or(own.access_of(*inode), |(_, access)| access.as_slice());
-            if let Some(access) = narrowed_access(so_far, newest.access_of(*inode)) {
+            let narrowed = if newest.directories.contains(inode) {
+                narrowed_access(so_far, newest.access_of(*inode))
+            } else {
+                without_public_access(so_far)
+            };
+            if let Some(access) = narrowed {
                 self.buckets.insert(*inode, (name.clone(), access));
             }
         }
@@ -46,23 +57,22 @@ impl S3Limits {
         }
     }
 
-    /// Stores the narrowed values in the restored `tables`.
-    pub fn repeat<T: Tables>(&self, tables: &mut T) -> Result<(), T::Error> {
+    /// Stores the narrowed values in the restored `tables`. Returns the paths of the buckets in which it has blocked the
+    /// public ACLs.
+    pub fn repeat<T: Tables>(&self, tables: &mut T) -> Result<Vec<String>, T::Error> {
         for (inode, (_, access)) in &self.buckets {
-            if let Some(record) = tables.directory(*inode)?
-                && let Some(mut entry) = tables.entry(record.parent, &record.name)?
-                && entry.inode == *inode
-            {
-                entry.attributes.access.clone_from(access);
-                tables.put_entry(record.parent, &record.name, &entry)?;
-            }
+            set_access(tables, *inode, access)?;
         }
         for (user, actions) in &self.actions {
             if tables.user(user)?.is_some() {
                 tables.set_indexed(Index::S3Actions, &format!("{user}/"), Some(actions.as_str()))?;
             }
         }
-        Ok(())
+        if self.is_outdated {
+            block_public_acls(tables)
+        } else {
+            Ok(Vec::new())
+        }
     }
 
     pub fn descriptions(&self) -> impl Iterator<Item = String> {
@@ -76,6 +86,36 @@ impl S3Limits {
                 .map(|user| format!("the wider s3_actions of {user}")),
         )
     }
+}
+
+fn set_access<T: Tables>(tables: &mut T, bucket: InodeId, access: &[u8]) -> Result<(), T::Error> {
+    if let Some(record) = tables.directory(bucket)?
+        && let Some(mut entry) = tables.entry(record.parent, &record.name)?
+        && entry.inode == bucket
+    {
+        note_settings(tables, bucket, &entry.attributes.access, access)?;
+        entry.attributes.access = access.to_vec();
+        tables.put_entry(record.parent, &record.name, &entry)?;
+    }
+    Ok(())
+}
+
+/// Blocks the public ACLs in each bucket that has an object with one, and returns the paths of those buckets.
+fn block_public_acls<T: Tables>(tables: &mut T) -> Result<Vec<String>, T::Error> {
+    let mut buckets = BTreeSet::new();
+    let mut search = Search::default();
+    while let Some(found) = search.step(tables)? {
+        let public = found.iter().filter(|acl| acl.grants.is_public());
+        buckets.extend(public.map(|acl| acl.bucket));
+    }
+    let mut blocked = Vec::new();
+    for bucket in buckets {
+        if let Some(access) = without_public_acls(&settings_of(tables, bucket)?) {
+            set_access(tables, bucket, &access)?;
+            blocked.extend(real_path(tables, bucket, "")?);
+        }
+    }
+    Ok(blocked)
 }
 
 /// Parses stored `s3_actions`, which have a line `BUCKET ACTIONS` for each limited bucket.

@@ -157,6 +157,8 @@ wordings! {
         LimitReached: too_many_bytes() = "all files together would have more than 2^63 bytes";
         LimitReached: no_inode_numbers() = "inode numbers are used up";
         LimitReached: no_block_numbers() = "block numbers are used up";
+        Other: inherits_rights(user, text) =
+            "a new user {user} would inherit the rights of a deleted user. Choose another name, or remove it from: {text}";
         LastAdministrator: last_administrator(user) =
             "{user} is the last user who may administer /: give this right to another one first";
     }

@@ -101,7 +101,8 @@ pub const BY_POLICY: &str = "minfs-by-policy-bin";
 pub const MAX_BY_POLICY: usize = 2;
 
 /// Sent by an S3 gateway, with the directory that contains its buckets. The gateway has checked policies against the
-/// object key alone, so the server must not follow a symbolic link into a bucket whose policy contains a `Deny`.
+/// object key alone, so the server must not follow a symbolic link into a bucket whose policy contains a `Deny`. A
+/// request without this header is bound by each `Deny` in the MetaServers.
 pub const BY_KEY: &str = "minfs-by-key-bin";
 
 /// Marks a stream of append requests between MetaServers that carries only heartbeats. Its responses say nothing about

@@ -1,11 +1,12 @@
 //! Tests the recovery from a permanent loss of MetaServers.
 //!
 //! Begin with `lost_majority`, in which one of three MetaServers survives. In `restored` all MetaServers are lost, and
-//! the cluster is restored from a backup. `schedule` tests scheduled backups, and `checked` tests the reports of
+//! the cluster is restored from a backup. In `rehearsal` the original still runs. `schedule` tests scheduled backups, and `checked` tests the reports of
 //! `minfs fsck`.
 
 mod checked;
 mod lost_majority;
+mod rehearsal;
 mod restored;
 mod schedule;
 

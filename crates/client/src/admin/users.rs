@@ -5,8 +5,8 @@ use std::fmt;
 use minfs_proto::admin::user_change::Change;
 use minfs_proto::admin::{
     AddKeyRequest, ChangeUserRequest, ChangeUserResponse, ConsoleSession, FindUsersRequest,
-    FindUsersResponse, GetKeyRequest, GetKeyResponse, KeyLabel, SetSignOnRulesRequest, SignInRequest,
-    SignInResponse, SignOutRequest, SignOutResponse, User, UserChange,
+    FindUsersResponse, GetKeyRequest, GetKeyResponse, KeyLabel, NewUser, SetSignOnRulesRequest,
+    SignInRequest, SignInResponse, SignOutRequest, SignOutResponse, User, UserChange,
 };
 use minfs_security::Token;
 use tonic::Code;
@@ -101,7 +101,29 @@ impl Client {
                 user: name.to_owned(),
                 change: Some(change),
             }),
-            typed_name: String::new(),
+            ..ChangeUserRequest::default()
+        };
+        rpc::change_user(self, request).await.map(drop)
+    }
+
+    /// Adds a user like [`Self::change_user`], although the policies of the buckets at the paths `replaced_policies` may name
+    /// a deleted user with her name. The caller must replace those policies next.
+    ///
+    /// # Errors
+    /// Fails as [`Self::change_user`] does.
+    pub async fn add_user_despite(
+        &self,
+        name: &str,
+        new: NewUser,
+        replaced_policies: Vec<String>,
+    ) -> Result<()> {
+        let request = ChangeUserRequest {
+            change: Some(UserChange {
+                user: name.to_owned(),
+                change: Some(Change::Add(new)),
+            }),
+            replaced_policies,
+            ..ChangeUserRequest::default()
         };
         rpc::change_user(self, request).await.map(drop)
     }
@@ -118,6 +140,7 @@ impl Client {
                 change: Some(Change::Delete(true)),
             }),
             typed_name: typed_name.to_owned(),
+            ..ChangeUserRequest::default()
         };
         rpc::change_user(self, request).await
     }

@@ -177,11 +177,7 @@ pub(crate) async fn change(visit: &Visit) -> Result<Response> {
     }
     let label = params.get("label").trim();
     let change = match params.get("change") {
-        "add" => {
-            let root = &visit.request.console.settings.s3_root;
-            minfs_s3::new_users::check_name(client, root, account, &[]).await?;
-            Change::Add(NewUser::default())
-        }
+        "add" => Change::Add(NewUser::default()),
         "delete" => {
             back.clone_from(view);
             Change::Delete(true)

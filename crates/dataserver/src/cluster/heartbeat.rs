@@ -26,7 +26,7 @@
 //! that is about to disappear.
 //!
 //! Invariant: orders are executed only if they come from the cluster that owns the blocks, and not from an outdated
-//! copy of that cluster.
+//! copy of that cluster. A restored cluster takes over only when no MetaServer of the original answers.
 
 use std::io;
 use std::sync::Arc;
@@ -34,7 +34,8 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use minfs_client::{self as client, Client, Options, Source};
-use minfs_proto::admin::{Condition, ReportBlocksRequest, Role};
+use minfs_proto::admin::{Condition, ReportBlocksRequest, ReportBlocksResponse, Role};
+use minfs_proto::cluster::cluster_id::without_epoch;
 use minfs_proto::data::heartbeat::{LACKS_SERVED_STATE, holder_of_id};
 use minfs_proto::dfs::{HeartbeatRequest, HeartbeatResponse};
 use minfs_security::Tls;
@@ -334,7 +335,14 @@ impl HeartbeatSender {
 
             ..ReportBlocksRequest::new(&self.heartbeat(space, failure), &changes)
         };
-        let answer = client.report_blocks(request).await;
+        let mut answer = client.report_blocks(request.clone()).await;
+        if self.is_from_rival(client, &answer).await {
+            answer = client.report_blocks(request).await;
+            if self.is_from_rival(client, &answer).await {
+                let why = "only a restored copy of the cluster has a leader, but the original still answers";
+                answer = Err(client::Error::Unavailable(why.to_owned()));
+            }
+        }
         let answer = answer.inspect_err(|_| self.store.disk().report_again(&changes))?;
         // Send the next page immediately only if the listing advances. If it restarts, pause first, so that a fault
         // cannot cause a busy loop.
@@ -345,6 +353,33 @@ impl HeartbeatSender {
         self.states.set_coded_below(answer.coded_below);
         let malformed = || client::Error::Unavailable("the answer to a heartbeat is malformed".to_owned());
         answer.heartbeat().ok_or_else(malformed)
+    }
+
+    /// Returns whether `answer` is from another epoch of the cluster, although a MetaServer of this DataServer's epoch still
+    /// answers. The other epoch is then a rehearsal of a restore, and the next request goes to that MetaServer.
+    async fn is_from_rival(&self, client: &Client, answer: &client::Result<ReportBlocksResponse>) -> bool {
+        let Some(own) = self.owning_cluster.cluster() else {
+            return false;
+        };
+        let named = answer.as_ref().ok().and_then(|answer| answer.heartbeat());
+        let named = named.map(|answer| answer.cluster_id);
+        let Some(named) = named.filter(|named| named != own && without_epoch(named) == without_epoch(own))
+        else {
+            return false;
+        };
+        for addr in client.addresses() {
+            let status = client.node_status(&addr, ATTEMPT_TIMEOUT).await;
+            if status.is_ok_and(|status| status.cluster_id == own) {
+                if self.log.is_due() {
+                    log::warn!(
+                        "the restored cluster {named} is ignored, because {addr} of cluster {own} still answers"
+                    );
+                }
+                client.prefer(&addr);
+                return true;
+            }
+        }
+        false
     }
 
     /// Builds a heartbeat request without a block report.
@@ -447,7 +482,10 @@ impl HeartbeatSender {
         let mut led = None;
         for addr in client.addresses() {
             match client.node_status(&addr, ATTEMPT_TIMEOUT).await {
-                Ok(status) if Some(&*status.cluster_id) == self.owning_cluster.cluster() => return false,
+                Ok(status) if Some(&*status.cluster_id) == self.owning_cluster.cluster() => {
+                    client.prefer(&addr);
+                    return false;
+                }
                 Ok(status) if status.role() == Role::Leader => led = Some(status.cluster_id),
                 Ok(_) | Err(_) => (),
             }

@@ -8,12 +8,13 @@ mod backlog;
 mod buckets;
 mod cursor;
 mod meanings;
+mod queueing;
+mod unsettled;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
-use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use minfs_client::proto::v1::{ListObjectsRequest, ObjectVersion};
+use futures::{FutureExt, StreamExt, stream};
 use minfs_client::{ChangedPath, Client, Error, Kind, Moment, Node, Reason, Result, Watch};
 use tokio::time::{sleep, timeout};
 
@@ -21,15 +22,12 @@ use self::backlog::Backlog;
 use self::buckets::Bucket;
 use self::cursor::Cursor;
 use self::meanings::PathMeaning;
-use crate::events::changes::{KeyChange, Listing, is_same_object};
-use crate::events::message;
-use crate::events::outbox::{Room, Subject};
-use crate::events::rules::{COMPLETED, CREATED, DELETED, MARKED};
+use crate::events::changes::{KeyChange, Listing};
+use crate::events::outbox::Subject;
 use crate::events::targets::Target;
 use crate::store::attributes::Attributes;
 use crate::store::changes::delete::{ERASED, EVENTS};
 use crate::store::session::Session;
-use crate::store::settings::Versioning;
 
 /// The intervals at which the cursor is stored: (while events are being sent, while the sender is idle).
 const STORE_EVERY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(10));
@@ -43,18 +41,8 @@ const GATHER: Duration = Duration::from_millis(50);
 /// How often the sender checks the files whose events are held back because they may be incomplete.
 const TICK: Duration = Duration::from_millis(250);
 
-/// The event for a file without a checksum is held back until the file has been unchanged for this long. There are two
-/// reasons. A mount takes a second to report that it has a file open. And if a mount deletes a file within five seconds
-/// of creating it, the history records no removal, so no removal event could follow.
-const QUIET: Duration = Duration::from_millis(5500);
-
-/// The longest time for which an event is held back because its file is still open for writing.
-const QUIET_IF_OPEN: Duration = Duration::from_mins(10);
-
 /// The maximum number of changed paths in one batch.
 const MAX_PATHS: usize = 2000;
-/// The maximum number of events that are held back because their files may be incomplete (`Sender::waiting`).
-const MAX_WAITING: usize = 100_000;
 /// The maximum number of changes that are remembered in order to prevent duplicate events (`Sender::ahead`).
 const MAX_AHEAD: usize = 100_000;
 
@@ -63,16 +51,6 @@ const AT_ONCE: usize = 16;
 
 /// A bucket and a key.
 type Name = (String, String);
-
-/// The kind of removal that an event reports.
-enum Removed {
-    /// The key was removed without a version id, or the event is not a removal.
-    Key,
-    /// The key was hidden by the delete marker with this id.
-    ByMarker(String),
-    /// The version with this id was deleted.
-    Version(String),
-}
 
 /// A change whose event is held back because the file may be only partly written.
 struct UnsettledFile {
@@ -415,213 +393,5 @@ impl<'a> Sender<'a> {
             }
         }
         Ok(())
-    }
-
-    async fn send_or_hold(&mut self, mut changes: Vec<KeyChange>) -> Result<()> {
-        let is_wanted = |it: &KeyChange| {
-            let rules = self
-                .buckets
-                .get(&it.bucket)
-                .map_or(&[][..], |bucket| &bucket.rules);
-            // A page of the watch may be older than a listing that was read before it.
-            let is_outdated = self
-                .waiting
-                .get(&name_of(it))
-                .is_some_and(|waiting| waiting.change.stamp > it.stamp);
-            !is_outdated
-                && rules.iter().any(|rule| rule.is_about(&it.key))
-                && self.ahead.get(&name_of(it)) != Some(&it.stamp)
-        };
-        changes.retain(is_wanted);
-        let (partial, whole): (Vec<_>, Vec<_>) = changes
-            .into_iter()
-            .partition(|it| it.node.as_ref().is_some_and(may_be_partial));
-        self.send(&whole).await?;
-        for change in &whole {
-            self.waiting.remove(&name_of(change));
-        }
-        for mut change in partial {
-            // Drop the extended attributes to save memory: they can take 64 KiB for each file.
-            change.node.iter_mut().for_each(|node| node.extended.clear());
-            let since = Instant::now();
-            self.waiting.insert(
-                name_of(&change),
-                UnsettledFile {
-                    change,
-                    since,
-                    due: since + QUIET,
-                },
-            );
-        }
-        while self.waiting.len() >= MAX_WAITING {
-            sleep(TICK).await;
-            self.release().await?;
-        }
-        Ok(())
-    }
-
-    /// Sends the held-back events of the files that have been written completely.
-    async fn release(&mut self) -> Result<()> {
-        let own = &*self;
-        let now = Instant::now();
-        let due = Vec::from_iter(
-            self.waiting
-                .iter()
-                .filter(|(_, it)| it.due <= now)
-                .map(|(name, _)| name.clone()),
-        );
-        let check = |name: Name| {
-            Box::pin(async move {
-                let found = own.client.find(&own.session.path(&name.0, &name.1)).await?;
-                Result::<_>::Ok((name, found))
-            })
-        };
-        let checked: Vec<_> = stream::iter(due)
-            .map(check)
-            .buffered(4 * AT_ONCE)
-            .try_collect()
-            .await?;
-        let mut complete = Vec::new();
-        let mut outdated = Vec::new();
-        for (name, found) in checked {
-            let Some(waiting) = self.waiting.get_mut(&name) else {
-                continue;
-            };
-            let is_same = |it: &Node| {
-                waiting
-                    .change
-                    .node
-                    .as_ref()
-                    .is_some_and(|node| is_same_object(node, it))
-            };
-            match found {
-                Some(node) if node.is_being_written && waiting.since.elapsed() < QUIET_IF_OPEN => {
-                    waiting.due = now + 2 * TICK
-                }
-                // The file has changed again. The watch will report that newer change.
-                Some(node) if node.kind() == Kind::File && !is_same(&node) => outdated.push(name),
-                None => outdated.push(name),
-                // Use the fresh entry: the file may have received its checksum in the meantime, which changes its ETag.
-                Some(node) if is_same(&node) => complete.push(KeyChange {
-                    node: Some(node),
-                    ..waiting.change.clone()
-                }),
-                Some(_) => complete.push(waiting.change.clone()),
-            }
-        }
-        self.send(&complete).await?;
-        for name in complete.iter().map(name_of).chain(outdated) {
-            self.waiting.remove(&name);
-        }
-        Ok(())
-    }
-
-    /// Puts the events for `changes` into the outbox. Each change must be about a different key.
-    async fn send(&mut self, changes: &[KeyChange]) -> Result<()> {
-        let markers = Vec::from_iter(changes.iter().map(|change| self.marker_of(change).boxed()));
-        let markers: Vec<_> = stream::iter(markers).buffered(AT_ONCE).try_collect().await?;
-        for (change, marker) in changes.iter().zip(markers) {
-            match (&change.node, marker) {
-                (Some(node), _) if Attributes::of(node).was_completed_at(&change.key) => {
-                    self.enqueue(change, &[CREATED, COMPLETED], Removed::Key).await
-                }
-                (Some(_), _) => self.enqueue(change, &[CREATED], Removed::Key).await,
-                (None, None) => self.enqueue(change, &[DELETED], Removed::Key).await,
-                // The event for this delete marker was already sent. Only an older version of the key has been removed
-                // since.
-                (None, Some(marker)) if marker.stored <= self.after() => {}
-                (None, Some(marker)) => {
-                    self.enqueue(change, &[MARKED], Removed::ByMarker(marker.id))
-                        .await
-                }
-            }
-        }
-        let room = MAX_AHEAD.saturating_sub(self.ahead.len());
-        let queued = changes
-            .iter()
-            .filter(|it| !self.backlogs.contains_key(&it.bucket));
-        self.ahead
-            .extend(queued.take(room).map(|it| (name_of(it), it.stamp)));
-        Ok(())
-    }
-
-    /// Sends the removal of `versions` of a key, whose present state is `change`.
-    async fn send_erased(&mut self, change: &KeyChange, versions: Vec<String>) -> Result<()> {
-        if change.node.is_none() {
-            self.waiting.remove(&name_of(change));
-            if versions.is_empty() || self.marker_of(change).await?.is_some() {
-                self.send(std::slice::from_ref(change)).await?;
-            }
-        }
-        for version in versions {
-            self.enqueue(change, &[DELETED], Removed::Version(version)).await;
-        }
-        Ok(())
-    }
-
-    /// Puts the first of `events` that matches a rule of the bucket into the outbox.
-    async fn enqueue(&mut self, change: &KeyChange, events: &[&str], removed: Removed) {
-        let rules = self
-            .buckets
-            .get(&change.bucket)
-            .map_or(&[][..], |bucket| &bucket.rules);
-        let wanted = |event| {
-            Some((
-                event,
-                rules
-                    .iter()
-                    .find(|rule| rule.sends(event, &change.key, change.stamp))?,
-            ))
-        };
-        let (id, erased) = match removed {
-            Removed::Key => (None, None),
-            Removed::ByMarker(id) => (Some(id), None),
-            Removed::Version(id) => (Some(id.clone()), Some(id)),
-        };
-        let message = (events.iter().copied().find_map(wanted))
-            .map(|(event, rule)| message::of(change, event, id.as_deref(), &rule.id, self.region));
-        while message.is_some() && self.target.outbox.room_for(&change.bucket) == Room::Full {
-            sleep(TICK).await;
-        }
-        self.store_due = self.store_due.min(Instant::now() + STORE_EVERY.0);
-        let (bucket, key) = name_of(change);
-        // The change may have happened before its stamp, so hold the cursor at its current position until the event is
-        // delivered.
-        let stamp = change.stamp.min(self.after() + 1);
-        if message.is_some()
-            && self.target.outbox.room_for(&bucket) == Room::FullOfRefused
-            && self
-                .backlogs
-                .entry(bucket.clone())
-                .or_default()
-                .skip(stamp.saturating_sub(1))
-        {
-            return;
-        }
-        self.target
-            .outbox
-            .replace(Subject { bucket, key, erased }, message, Some(stamp));
-    }
-
-    /// Returns the delete marker that hides a removed key, if there is one.
-    async fn marker_of(&self, change: &KeyChange) -> Result<Option<ObjectVersion>> {
-        let versioning = self
-            .buckets
-            .get(&change.bucket)
-            .map(|it| Versioning::of(&it.node));
-        if change.node.is_some() || versioning.is_none_or(|it| it == Versioning::Never) {
-            return Ok(None);
-        }
-        let request = ListObjectsRequest {
-            target: Some(self.session.bucket_target(&change.bucket)),
-            prefix: change.key.clone(),
-            limit: 1,
-            ..ListObjectsRequest::default()
-        };
-        let newest = match self.client.list_versions(request).await {
-            Err(error) if error.is_user_mistake() => None,
-            page => page?.versions.into_iter().next(),
-        };
-        Ok(newest.filter(|it| it.key == change.key && it.node.is_none()))
     }
 }

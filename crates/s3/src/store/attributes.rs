@@ -244,7 +244,8 @@ impl Attributes {
             .acl
             .take_if(|acl| acl.since.unwrap_or(0) < node.renamed);
         if let Some(acl) = &mut attributes.acl {
-            acl.is_approved &= acl.proof().as_ref() == node.extended.get(APPROVED_ACL);
+            acl.is_approved &= acl.proof().as_ref() == node.extended.get(APPROVED_ACL)
+                && acl.since.unwrap_or(0) >= node.unapproved;
         }
         attributes
             .owner

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use minfs_client::files::Files;
 use minfs_client::grants::Grants;
-use minfs_client::proto::admin::{Grant, Right};
+use minfs_client::proto::admin::{FindUsersRequest, Grant, Right};
 use minfs_client::proto::objects::object_keys;
 use minfs_client::proto::transport::metadata::GATEWAY_ITSELF;
 use minfs_client::proto::v1::SetRules;
@@ -219,6 +219,16 @@ impl Session {
         });
         self.client().change(check).await?;
         Ok(())
+    }
+
+    /// Returns whether the user administers the bucket with this inode. Unlike [`Self::check_administers`], this needs no
+    /// entry in the Raft log, but only MetaServers of state format 18 answer it.
+    pub(crate) async fn administers(&self, bucket: u64) -> Result<bool> {
+        let request = FindUsersRequest {
+            directory: bucket,
+            ..FindUsersRequest::default()
+        };
+        Ok(self.client().find_users(request).await?.administers_directory)
     }
 
     /// Waits until the user may start another copy that transfers content. Hold the returned permits during the copy.

@@ -75,7 +75,7 @@ fn upward_imports(list: &str, prefix: &str) -> Vec<String> {
 #[test]
 fn imports_only_run_down() {
     let mut wrong = upward_imports("lib.rs", "crate::");
-    for floor in ["policy", "store", "handlers", "http", "import"] {
+    for floor in ["store", "handlers", "http", "import"] {
         wrong.extend(upward_imports(
             &format!("{floor}/mod.rs"),
             &format!("crate::{floor}::"),
@@ -85,8 +85,8 @@ fn imports_only_run_down() {
 }
 
 #[test]
-fn the_policy_and_the_store_know_neither_s3s_nor_http() {
-    let code = code_of(&source("policy")) + &code_of(&source("store"));
+fn the_store_knows_neither_s3s_nor_http() {
+    let code = code_of(&source("store"));
     for library in ["s3s::", "http::", "hyper::"] {
         assert_eq!(named_after(&code, library), [""; 0], "{library}");
     }

@@ -123,6 +123,7 @@ pub(super) fn subject_to_proto(subject: &Subject) -> Option<raft::Subject> {
             Limit::Below(path) => limit::Limit::Below(path.to_string()),
             Limit::Session(session) => limit::Limit::Session(session.clone()),
             Limit::ReadOnly => limit::Limit::ReadOnly(true),
+            Limit::Untrusted => limit::Limit::Untrusted(true),
             Limit::Until(ms) => limit::Limit::UntilMs(*ms),
             Limit::ByKey(path) => limit::Limit::ByKey(path.to_string()),
             Limit::Within(grants) => limit::Limit::Within(raft::Within {
@@ -176,6 +177,7 @@ pub(super) fn subject_from_proto(subject: Option<raft::Subject>) -> Result<Subje
         Some(limit::Limit::Below(below)) => Ok(Limit::Below(path(&below)?)),
         Some(limit::Limit::Session(session)) => Ok(Limit::Session(session)),
         Some(limit::Limit::ReadOnly(_)) => Ok(Limit::ReadOnly),
+        Some(limit::Limit::Untrusted(_)) => Ok(Limit::Untrusted),
         Some(limit::Limit::UntilMs(ms)) => Ok(Limit::Until(ms)),
         Some(limit::Limit::ByKey(root)) => Ok(Limit::ByKey(path(&root)?)),
         Some(limit::Limit::Within(within)) => decode_all(&within.grants, grant_from_proto).map(Limit::Within),

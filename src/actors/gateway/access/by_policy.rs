@@ -88,12 +88,13 @@ impl ByPolicy {
     }
 
     /// Adds the extra rights and restrictions to the caller's `subject`.
-    pub fn apply_to(self, subject: &mut Subject) {
+    pub fn apply_to(mut self, subject: &mut Subject) {
         match subject {
             Subject::User(credential) if self.is_from_gateway => credential.by_policy = self.grants,
             // An open cluster allows everything, so only the S3 gateway's checks keep anonymous users out. Limit the
             // request to the rights that the gateway found.
             Subject::Anyone if self.is_anonymous => {
+                self.is_from_gateway = true;
                 *subject = Subject::User(Credential {
                     user: ANONYMOUS.to_owned(),
                     by_policy: self.grants,
@@ -109,6 +110,9 @@ impl ByPolicy {
             Subject::User(_) | Subject::Anyone | Subject::DataServer => {}
         }
         if let Subject::User(credential) = subject {
+            if self.buckets.is_some() && !self.is_from_gateway {
+                credential.limits.push(Limit::Untrusted);
+            }
             credential.limits.extend(self.buckets.map(Limit::ByKey));
             credential.limits.extend(self.within);
         }

@@ -175,9 +175,7 @@ fn children(
         return Err(refusals::not_a_directory(path).into());
     }
 
-    let Some(visible) = look.access.visible_in(view, directory.inode)? else {
-        return Err(look.demand().refusal(path).into());
-    };
+    let visible = look.access.visible_in(view, directory.inode, path)??;
     for child in view.short_list(directory.inode)? {
         // Each child in the answer contains the directory's path, so a long path counts as more work.
         view.spend(2 + path.as_str().len() as u64 / 128)?;

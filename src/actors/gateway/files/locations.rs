@@ -168,6 +168,7 @@ async fn locate_now(
         located.node = Some(v1::Node {
             arrived: arrival.arrived.0,
             renamed: arrival.renamed.0,
+            unapproved: arrival.unapproved.0,
             ..node(view, look.now_ms, name, entry, at)?
         });
         answer.merge(&located)?;

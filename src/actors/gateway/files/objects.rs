@@ -9,7 +9,7 @@ use minfs_state::domain::command::Refusal;
 use minfs_state::domain::history::read_versions::{Version, View};
 use minfs_state::domain::objects::keys::Key;
 use minfs_state::domain::objects::listing::{ListItem, ListItemKind, Position, Question, list};
-use minfs_state::domain::state::{Entry, Right, Stamp};
+use minfs_state::domain::state::{Entry, Stamp};
 use minfs_state::domain::tree::buckets::arrival;
 use minfs_state::encoding::{key_from_proto, moment_from_proto, moment_to_proto, target_from_proto};
 use minfs_state::storage::tables::StateView;
@@ -128,10 +128,9 @@ async fn page<P: Send + 'static>(
             .rsplit_once('/')
             .map_or_else(String::new, |(key, _)| path_of(key));
         let look = reader.look(view)?;
-        let demand = look.access.to(Right::Read);
-        if !demand.is_met(view, bucket.inode, below.trim_start_matches('/'), None)? {
-            return Err(demand.refusal(&format_args!("{target}{below}")).into());
-        }
+        let folder = (bucket.inode, below.trim_start_matches('/'));
+        look.access
+            .check_tree(view, folder, &format_args!("{target}{below}"))??;
         let question = Question {
             access: look.access,
             at: None,
@@ -211,6 +210,7 @@ fn version_to_proto(
         node: node.transpose()?.map(|node| v1::Node {
             arrived,
             renamed,
+            unapproved: moves.unapproved.0,
             ..node
         }),
         stored: version.stored.0,

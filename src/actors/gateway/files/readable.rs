@@ -22,7 +22,7 @@ use super::reads::block;
 use crate::gateway::backend::Backend;
 use crate::gateway::blocks::locator::{Locator, NO_DATA_SERVER, check_served};
 use crate::gateway::call::Call;
-use crate::gateway::reports::copies::check_position;
+use crate::gateway::reports::copies::check_epoch;
 use crate::gateway::scanner::ScanError;
 use crate::gateway::status::Failure;
 
@@ -175,7 +175,7 @@ pub(super) async fn locate_patched(
         return Err(Refusal::permission_denied(format!("no valid ticket to read block {id}")).into());
     }
     backend.neighbours.raft_node.await_read(call).await?;
-    check_position(backend, call).await?;
+    check_epoch(backend, call).await?;
     let office = settings.tickets.clone();
     let scan = backend.scanner.scan(call, move |view| {
         let Some(used) = view

@@ -92,6 +92,7 @@ pub(super) async fn stat(
         let node = v1::Node {
             arrived: arrival.arrived.0,
             renamed: arrival.renamed.0,
+            unapproved: arrival.unapproved.0,
             is_being_written: is_being_written && (has_writer || node.md5.is_empty()),
             encryption_required,
             bytes_left,
@@ -160,20 +161,19 @@ pub(super) async fn list(
     let read = move |view: &StateView<'_>, (from, left): (String, usize), size: usize| {
         // Rights may change between two pages.
         let look = reader.look(view)?;
-        let Some(visible) = look.access.visible_in(view, directory)? else {
-            return Err(look.demand().refusal(&target).into());
-        };
+        let visible = look.access.visible_in(view, directory, &target)??;
         let Page { children, mut next } = children_at(view, directory, &from, at, size.min(left))?;
         let mut nodes = Vec::with_capacity(children.len());
         let mut ended = false;
         let mut bytes = 0;
-        for (name, entry) in children {
+        for (name, mut entry) in children {
             if !name.starts_with(&prefix) {
                 ended = true;
             } else if bytes >= PAGE_BYTES {
                 next = Some(name);
                 break;
             } else if let Some(visibility) = visible.visibility(&name, entry.is_directory()) {
+                visible.redact(view, &name, &mut entry)?;
                 let node = visible_node(view, look.now_ms, visibility, name, entry, at)?;
                 bytes += node.encoded_len();
                 nodes.push(node);

@@ -126,18 +126,17 @@ fn of_names(
 ) -> Result<(v1::HistoryPage, Option<Children>), ScanError> {
     let look = reader.look(view)?;
     let directory = target.directory;
-    let Some(visible) = look.access.visible_in(view, directory)? else {
-        return Err(look.demand().refusal(target).into());
-    };
+    let visible = look.access.visible_in(view, directory, target)??;
     let mut versions = Vec::new();
     let mut bytes = 0;
     for _ in 0..size {
         let Some(span) = cursor.next(view, look.demand())? else {
             return Ok((v1::HistoryPage { versions }, None));
         };
-        if let Some(span) = span.filter(|span| span.readable_at.is_some())
+        if let Some(mut span) = span.filter(|span| span.readable_at.is_some())
             && let Some(visibility) = visible.visibility(&span.name, span.entry.is_directory())
         {
+            visible.redact(view, &span.name, &mut span.entry)?;
             let version = version(view, look.now_ms, visibility, span)?;
             bytes += version.encoded_len();
             versions.push(version);

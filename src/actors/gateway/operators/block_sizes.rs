@@ -13,7 +13,7 @@ use minfs_state::storage::tables::StateView;
 
 use crate::gateway::backend::Backend;
 use crate::gateway::call::Call;
-use crate::gateway::reports::copies::check_position;
+use crate::gateway::reports::copies::check_epoch;
 use crate::gateway::status::Failure;
 
 /// How many blocks are looked up before the handler yields to the other tasks on its thread.
@@ -34,7 +34,7 @@ pub(super) async fn block_sizes(
         let why = format!("a request can have {MAX_BLOCK_SIZES} blocks, has {count}");
         return Err(Refusal::invalid_argument(why).into());
     }
-    check_position(backend, call).await?;
+    check_epoch(backend, call).await?;
     let mut sizes = read(backend, &request).await?;
     if call.is_linearizable() && sizes.iter().any(|size| size.state() == State::Open) {
         backend.neighbours.raft_node.await_read(call).await?;

@@ -12,13 +12,14 @@ use minfs_state::domain::access::indexes;
 use minfs_state::domain::access::people::{self, Standing};
 use minfs_state::domain::access::rights::{is_below, is_follower, real_path, s3_actions};
 use minfs_state::domain::command::Refusal;
-use minfs_state::domain::state::{self, Index, Right, RuleSet};
+use minfs_state::domain::state::{self, Right, RuleSet};
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::encoding::grant_to_proto;
 use minfs_state::storage::tables::StateView;
 use prost::Message;
 
 use super::memberships::FormerSession;
+use super::new_users;
 use crate::gateway::backend::Backend;
 use crate::gateway::call::Call;
 use crate::gateway::scanner::ScanError;
@@ -54,6 +55,15 @@ pub(super) async fn find_users(
             Refusal::invalid_argument(format!("a request can name at most {MAX_FOUND_USERS} users")).into(),
         );
     }
+    if !request.new_name.is_empty() {
+        new_users::check_name(
+            backend,
+            call,
+            &request.new_name,
+            request.replaced_policies.clone(),
+        )
+        .await?;
+    }
     backend.neighbours.raft_node.await_read(call).await?;
     let reader = call.reader(&backend.clock);
     let secrets = backend.settings.security.secrets.clone();
@@ -67,6 +77,8 @@ pub(super) async fn find_users(
         };
         if request.directory != 0 {
             let path = real_path(view, InodeId(request.directory), "")?;
+            let administers = |path: &String| access.check_path(Right::Administer, path).is_ok();
+            found.administers_directory = path.as_ref().is_some_and(administers);
             found.directory_path = path
                 .filter(|path| access.visibility(path).is_some())
                 .unwrap_or_default();
@@ -120,10 +132,6 @@ fn among_all(view: &StateView<'_>, request: &FindUsersRequest) -> Result<FindUse
             bytes += user.encoded_len();
             found.users.push(user);
         }
-    }
-    if !request.deleted.is_empty() {
-        let retired = view.indexed(Index::RetiredUid, "", usize::MAX)?;
-        found.was_deleted = retired.iter().any(|(_, name)| *name == request.deleted);
     }
     if !request.below.is_empty() {
         let mut paths = indexes::granted_paths(view, &request.below)?;

@@ -46,6 +46,7 @@ mod follow;
 mod lost_blocks;
 mod memberships;
 mod mounts;
+pub(super) mod new_users;
 mod past_replicas;
 mod read_state;
 mod sign_on;

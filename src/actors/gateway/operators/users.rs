@@ -14,7 +14,7 @@ use minfs_state::domain::tables::ReadTables;
 use minfs_state::encoding::user_op_from_proto;
 use minfs_state::storage::tables::StateView;
 
-use super::delete_person;
+use super::{delete_person, new_users};
 use crate::gateway::access::guard::owner_of;
 use crate::gateway::backend::Backend;
 use crate::gateway::call::Call;
@@ -41,6 +41,9 @@ pub(super) async fn change_user(
     }
     if op.change == UserChange::Delete && op.user.contains('.') {
         return delete_person::delete(backend, call, op, request.typed_name).await;
+    }
+    if let UserChange::Add { .. } = op.change {
+        new_users::check_name(backend, call, &op.user, request.replaced_policies).await?;
     }
     backend.propose(call, op).await?;
     Ok(ChangeUserResponse::default())

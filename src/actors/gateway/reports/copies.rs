@@ -181,6 +181,19 @@ pub(crate) async fn check_position(backend: &Backend, call: &Call) -> Result<(),
     Err(Failure::OutdatedState)
 }
 
+/// Checks like [`check_position`], and also that the DataServer follows this epoch of the cluster. A restored cluster takes
+/// the blocks that the original has written after the backup for unused, and the DataServer would delete them.
+pub(crate) async fn check_epoch(backend: &Backend, call: &Call) -> Result<(), Failure> {
+    if let Some(served) = Position::parse(call.served())
+        && served.cluster != backend.cluster_id(call).await
+    {
+        return Err(Failure::NotReady(
+            "this DataServer follows another cluster, or another epoch of this one",
+        ));
+    }
+    check_position(backend, call).await
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

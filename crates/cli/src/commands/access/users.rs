@@ -299,9 +299,6 @@ async fn dispatch(client: &Client, out: &mut Output, command: UserCommand) -> Re
     // A new user gets exactly the name that was typed, or an error.
     let is_new = matches!(change, Change::Add(_));
     let name = if is_new { name } else { stored_name(name) };
-    if is_new {
-        minfs_s3::new_users::check_name(client, "/", &name, &[]).await?;
-    }
     client.change_user(&name, change).await?;
     out.if_json(&json!({"user": name}));
     Ok(Exit::Ok)

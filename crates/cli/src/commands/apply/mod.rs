@@ -121,7 +121,7 @@ impl Apply {
         let mut known_at = [Instant::now(); 2];
         for steps in steps.chunk_by(is_same_directory) {
             if !self.dry_run {
-                carry_out(client, steps, &mut known_at).await?;
+                carry_out(client, &setup, steps, &mut known_at).await?;
             }
             for step in steps.iter().filter(|_| !is_json) {
                 out.line(printable(&format!("{}: {}", step.subject, step.what)));
@@ -245,7 +245,7 @@ impl Setup {
             if unlimited.contains(&subject) {
                 continue;
             }
-            match carry_out(client, steps, &mut known_at).await {
+            match carry_out(client, self, steps, &mut known_at).await {
                 Ok(()) => {}
                 Err(error)
                     if is_away(&error)
@@ -329,7 +329,12 @@ async fn operations_of(client: &Client, steps: &[ApplyStep]) -> Result<Vec<Opera
 
 /// Executes `steps`, which is either a single step for a user or all steps for one directory. `known_at` has the times at
 /// which all gateways know the `s3_actions` and the policies of earlier steps. A step that may give a right waits for them.
-async fn carry_out(client: &Client, steps: &[ApplyStep], known_at: &mut [Instant; 2]) -> Result<(), Error> {
+async fn carry_out(
+    client: &Client,
+    setup: &Setup,
+    steps: &[ApplyStep],
+    known_at: &mut [Instant; 2],
+) -> Result<(), Error> {
     let client = &client.linearizable();
     let [limits, policies] = known_at;
     let closes = steps.iter().any(|step| step.closes);
@@ -337,6 +342,10 @@ async fn carry_out(client: &Client, steps: &[ApplyStep], known_at: &mut [Instant
         Action::User(name, change @ Change::LimitS3(_)) if closes => {
             client.change_user(name, change.clone()).await?;
             *limits = Instant::now() + KNOWN_FOR;
+        }
+        Action::User(name, Change::Add(new)) => {
+            let replaced = users::replaced_policies(setup);
+            client.add_user_despite(name, new.clone(), replaced).await?;
         }
         Action::User(name, change) => {
             if !closes && matches!(change, Change::Grant(_)) || steps[0].what == users::WIDEN {

@@ -6,14 +6,13 @@ use std::time::Duration;
 
 use minfs_client::keys::is_of_sign_on;
 use minfs_client::proto::admin::user_change::Change;
-use minfs_client::proto::admin::{Grant, NewUser, Right, S3Actions, User};
+use minfs_client::proto::admin::{FindUsersRequest, Grant, NewUser, Right, S3Actions, User};
 use minfs_client::proto::limits::{MAX_GRANTS, MAX_KEYS, check_s3_actions};
 use minfs_client::{Client, Error, NewKey, Options, Reason, Source, Token, grants};
 use minfs_s3::setup::ActionList;
 
 use super::file::{self, Setup};
 use super::{Action, ApplyPlan, ApplyStep};
-use crate::shared::arguments::paths::clean;
 use crate::shared::failure::Failure;
 use crate::shared::frontend::ADMINISTRATOR;
 
@@ -176,9 +175,8 @@ pub(super) async fn plan(
     Ok(())
 }
 
-/// Checks that the new user `name` inherits no right from a deleted user. The inner error says where such rights are. A
-/// policy that the file replaces or prunes does not count.
-async fn check_inheritance(client: &Client, setup: &Setup, name: &str) -> Result<Result<(), String>, Error> {
+/// Returns the paths of the buckets whose policies the file replaces or prunes.
+pub(super) fn replaced_policies(setup: &Setup) -> Vec<String> {
     let mut replaced = Vec::new();
     for (path, wanted) in &setup.directories {
         if let Some(bucket) = &wanted.bucket
@@ -187,13 +185,20 @@ async fn check_inheritance(client: &Client, setup: &Setup, name: &str) -> Result
             replaced.push(path.clone());
         }
     }
-    // A root that is no valid path has no buckets.
-    let Ok(root) = clean(&setup.root) else {
-        return Ok(Ok(()));
+    replaced
+}
+
+/// Asks whether the MetaServers would refuse the new user `name`, because she would inherit rights from a deleted user. The
+/// inner error says where such rights are.
+async fn check_inheritance(client: &Client, setup: &Setup, name: &str) -> Result<Result<(), String>, Error> {
+    let request = FindUsersRequest {
+        new_name: name.to_owned(),
+        replaced_policies: replaced_policies(setup),
+        ..FindUsersRequest::default()
     };
-    match minfs_s3::new_users::check_name(client, &root, name, &replaced).await {
+    match client.find_users(request).await {
         Err(Error::FailedPrecondition(why)) => Ok(Err(why)),
-        checked => checked.map(Ok),
+        checked => checked.map(|_| Ok(())),
     }
 }
 

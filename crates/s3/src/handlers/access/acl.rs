@@ -224,9 +224,13 @@ pub(crate) async fn for_object(
             "WRITE_ACP or FULL_CONTROL of an object for AllUsers",
         ));
     }
-    let is_approved = acl.is_public()
+    let mut is_approved = false;
+    if acl.is_public()
         && bucket.guards_acls
-        && authorizer.in_bucket(object.0).await?.is_administered().await?;
+        && let (Ok(own), Some(inode)) = (authorizer.as_user(), bucket.inode)
+    {
+        is_approved = own.session.administers(inode).await?;
+    }
     if acl.is_public() && bucket.needs_approval() && !is_approved {
         return Err(s3_error!(
             AccessDenied,

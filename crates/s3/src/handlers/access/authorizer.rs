@@ -6,7 +6,7 @@
 //! | allow all actions of the request | The request gets the right that those actions need, in that bucket. |
 //! | do neither | The request runs with the user's own rights. An unsigned request is refused. |
 //!
-//! The MetaServers then check each call against those rights, as they do for any client. The crate's `policy` module
+//! The MetaServers then check each call against those rights, as they do for any client. The crate `minfs-policy`
 //! explains how a single action is evaluated.
 //!
 //! Invariant: a handler can get a session for the cluster only from this module, so it cannot skip the authorization.

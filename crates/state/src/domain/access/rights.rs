@@ -13,6 +13,14 @@
 //! - A right that comes from a bucket policy does not apply to the target of a symbolic link. So a user who may write
 //!   to a public bucket cannot publish other files by linking to them.
 //! - A request from an S3 gateway cannot use a link to bypass a `Deny` in a bucket policy, or the user's [`s3_actions`].
+//! - A `Deny` in a bucket policy binds every other request, too, unless its user administers the bucket.
+//!
+//! This module computes the caller's rights. `demand` checks them at a place, `denials` asks the bucket policies, and
+//! `visible` filters listings.
+
+mod demand;
+pub(crate) mod denials;
+mod visible;
 
 use std::collections::BTreeMap;
 
@@ -20,15 +28,13 @@ use minfs_proto::ids::InodeId;
 use minfs_proto::path::CleanPath;
 use minfs_proto::transport::metadata::ANONYMOUS;
 
-use super::people;
-use crate::domain::command::{Credential, Limit, Refusal, Subject, Target};
+pub use self::demand::Demand;
+pub use self::visible::{Visibility, Visible};
+use super::{bucket_index, people};
+use crate::domain::command::{Credential, Limit, Refusal, Subject};
 use crate::domain::formats::{WITH_FOLLOWERS, WITH_LAPSING_TOKENS, WITH_LIMITED_ACTIONS, WITH_USERS};
-use crate::domain::state::{Entry, HIDDEN, Index, Right, User};
+use crate::domain::state::{HIDDEN, Index, Right, User};
 use crate::domain::tables::ReadTables;
-
-/// The cost, in work units, of building a path and comparing it with a few grants. All nodes must count the same work,
-/// so this value is part of the format: never change it.
-const CHECK_OF_RIGHTS: u64 = 16;
 
 /// The name of the administrator that every new cluster starts with.
 pub const ADMIN: &str = "admin";
@@ -59,18 +65,12 @@ struct Granted {
     own: Option<Access>,
     /// The directory that contains the buckets, if the request comes from an S3 gateway. See [`Limit::ByKey`].
     buckets: Option<CleanPath>,
+    /// Whether a gateway of the cluster has evaluated the policies of the buckets in `buckets` for this request.
+    is_judged: bool,
+    /// The time of the request in Unix milliseconds, if the `Deny` of some bucket may bind it.
+    bound_at_ms: Option<i64>,
     /// The session of single sign-on to which the request belongs.
     session: Option<String>,
-}
-
-/// How much of a file or directory is visible to a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Visibility {
-    /// The request may read the entry.
-    Whole,
-    /// The request may only see that the directory exists, because it is an ancestor of a path that the request may
-    /// read.
-    Way,
 }
 
 /// The permission that an operation needs at a path.
@@ -78,18 +78,6 @@ pub enum Visibility {
 enum Need {
     See,
     Right(Right),
-}
-
-/// A permission check that is still to be made: the caller's rights, and the permission that the operation needs.
-#[derive(Clone, Copy, Debug)]
-pub struct Demand<'a> {
-    access: &'a Access,
-    need: Need,
-}
-
-impl Demand<'static> {
-    /// A check that always passes. The cluster uses it for its own reads and changes.
-    pub const UNCHECKED: Demand<'static> = Access::EVERYTHING.to_see();
 }
 
 impl Access {
@@ -162,7 +150,7 @@ impl Access {
                 Limit::Until(until_ms) if now_ms >= *until_ms => {
                     return refused(format!("the token of {name} has expired"));
                 }
-                Limit::Until(_) | Limit::Session(_) => {}
+                Limit::Until(_) | Limit::Session(_) | Limit::Untrusted => {}
                 Limit::ReadOnly => user.grants.values_mut().for_each(|right| *right = Right::Read),
                 Limit::Below(path) => intersect(&mut user, &[(path.clone(), Right::Administer)]),
                 Limit::ByKey(root) => buckets = Some(root),
@@ -170,6 +158,9 @@ impl Access {
             }
         }
         let in_person = key.is_none() && limits.is_empty();
+        let is_judged = !limits.contains(&Limit::Untrusted);
+        let may_be_denied =
+            user.grants.get("/") != Some(&Right::Administer) && bucket_index::may_have_denials(tables)?;
         let access = |user, own| {
             let buckets = buckets.cloned();
             Access(Scope::Granted(Box::new(Granted {
@@ -177,6 +168,8 @@ impl Access {
                 in_person,
                 own,
                 buckets,
+                is_judged,
+                bound_at_ms: may_be_denied.then_some(now_ms),
                 session: session.cloned(),
             })))
         };
@@ -192,18 +185,6 @@ impl Access {
     /// authentication.
     pub(crate) fn is_of_user(&self) -> bool {
         matches!(self.0, Scope::Granted(_))
-    }
-
-    /// Returns a check that the caller may see whether a path exists.
-    pub const fn to_see(&self) -> Demand<'_> {
-        let need = Need::See;
-        Demand { access: self, need }
-    }
-
-    /// Returns a check that the caller has `right` at a path.
-    pub const fn to(&self, right: Right) -> Demand<'_> {
-        let need = Need::Right(right);
-        Demand { access: self, need }
     }
 
     /// Returns the uid and gid for entries that the caller creates. Returns `None` if the caller is not a user, in
@@ -269,54 +250,6 @@ impl Access {
         Ok(())
     }
 
-    /// Returns the visibility of a resolved path, or `None` if the caller may not see it at all.
-    pub fn visibility(&self, path: &str) -> Option<Visibility> {
-        if self.is_allowed(path, Need::Right(Right::Read)) {
-            return Some(Visibility::Whole);
-        }
-        self.is_allowed(path, Need::See).then_some(Visibility::Way)
-    }
-
-    /// Returns the visibility of an entry that path resolution has found. Returns `None` for a directory from the
-    /// history that has since moved to a path which the caller may not see.
-    ///
-    /// # Errors
-    /// Fails if the tables cannot be read.
-    pub fn visibility_of<T: ReadTables>(
-        &self,
-        tables: &T,
-        entry: &Entry,
-    ) -> Result<Option<Visibility>, T::Error> {
-        if !entry.is_directory() || self.is_allowed("/", Need::Right(Right::Read)) {
-            return Ok(Some(Visibility::Whole));
-        }
-        let path = real_path(tables, entry.inode, "")?;
-        Ok(path.and_then(|path| self.visibility(&path)))
-    }
-
-    /// Returns a filter for the children of `directory` that the caller may see. Returns `None` if the caller may not
-    /// even know that the directory exists.
-    ///
-    /// # Errors
-    /// Fails if the tables cannot be read.
-    pub fn visible_in<T: ReadTables>(
-        &self,
-        tables: &T,
-        directory: InodeId,
-    ) -> Result<Option<Visible<'_>>, T::Error> {
-        let access = self;
-        let mut above = None;
-        if !self.is_allowed("/", Need::Right(Right::Read)) {
-            let path = real_path(tables, directory, "")?;
-            match path.map(|path| (self.visibility(&path), path)) {
-                Some((Some(Visibility::Whole), _)) => {}
-                Some((Some(Visibility::Way), path)) => above = Some(path),
-                Some((None, _)) | None => return Ok(None),
-            }
-        }
-        Ok(Some(Visible { access, above }))
-    }
-
     /// Returns whether the caller is a DataServer, which may only rewrite (defragment) files.
     pub(crate) fn only_rewrites(&self) -> bool {
         matches!(self.0, Scope::Rewrites)
@@ -332,173 +265,6 @@ impl Access {
             Need::See => is_below(path, at) || is_below(at, path),
             Need::Right(needed) => *right >= needed && is_below(path, at),
         })
-    }
-}
-
-/// A filter that decides which children of a directory the caller may see.
-#[derive(Clone, Debug)]
-pub struct Visible<'a> {
-    access: &'a Access,
-    /// The directory's path if the caller may see only some of its children, or `None` if the caller may see all of
-    /// them.
-    above: Option<String>,
-}
-
-impl Visible<'_> {
-    /// Returns whether the caller may see all children of the directory.
-    pub fn is_everything(&self) -> bool {
-        self.above.is_none()
-    }
-
-    /// Returns the visibility of the child `name`, or `None` if the child is hidden from the caller.
-    pub fn visibility(&self, name: &str, is_directory: bool) -> Option<Visibility> {
-        let Some(above) = &self.above else {
-            return Some(Visibility::Whole);
-        };
-        let path = format!("{}/{name}", above.trim_end_matches('/'));
-        let visibility = self.access.visibility(&path);
-        visibility.filter(|visibility| *visibility == Visibility::Whole || is_directory)
-    }
-}
-
-impl Demand<'_> {
-    /// Returns whether the caller may do everything, so that the check needs no lookups.
-    pub(crate) fn is_unlimited(self) -> bool {
-        matches!(self.access.0, Scope::Everything)
-    }
-
-    /// Returns whether the caller has the needed permission for `entry`, which is or was called `name` in `directory`.
-    /// An empty name means the directory itself.
-    ///
-    /// # Errors
-    /// Fails if the tables cannot be read.
-    pub fn is_met<T: ReadTables>(
-        self,
-        tables: &T,
-        directory: InodeId,
-        name: &str,
-        entry: Option<&Entry>,
-    ) -> Result<bool, T::Error> {
-        match &self.access.0 {
-            Scope::Everything => Ok(true),
-            Scope::Rewrites => {
-                Ok(self.need != Need::Right(Right::Administer) && entry.is_some_and(Entry::needs_rewrite))
-            }
-            Scope::Granted(granted) => {
-                tables.count_work(CHECK_OF_RIGHTS + granted.user.grants.len() as u64 / 2)?;
-                let to_read = Need::Right(Right::Read);
-                let need = match entry {
-                    // Only a directory can be visible as the ancestor of a readable path. Seeing a file requires the
-                    // right to read it.
-                    Some(entry) if self.need == Need::See && !entry.is_directory() => to_read,
-                    _ => self.need,
-                };
-                if self
-                    .access
-                    .is_allowed("/", if need == Need::See { to_read } else { need })
-                {
-                    return Ok(true);
-                }
-                let path = real_path(tables, directory, name)?;
-                Ok(path.is_some_and(|path| self.access.is_allowed(&path, need)))
-            }
-        }
-    }
-
-    /// Checks the permission at a resolved path. `path` is `None` if the path cannot be determined; then only
-    /// unrestricted access passes.
-    pub(crate) fn check_path(
-        self,
-        path: Option<&str>,
-        target: &dyn std::fmt::Display,
-    ) -> Result<(), Refusal> {
-        let is_met = |path| self.access.is_allowed(path, self.need);
-        if self.is_unlimited() || path.is_some_and(is_met) {
-            Ok(())
-        } else {
-            Err(self.refusal(target))
-        }
-    }
-
-    /// Returns whether the operation only needs to see or read the path.
-    pub(crate) fn only_reads(self) -> bool {
-        matches!(self.need, Need::See | Need::Right(Right::Read))
-    }
-
-    /// Returns the check for the target of a symbolic link. Rights that come from bucket policies do not apply there.
-    pub(crate) fn behind_link(self) -> Self {
-        let access = match &self.access.0 {
-            Scope::Granted(granted) => granted.own.as_ref().unwrap_or(self.access),
-            Scope::Everything | Scope::Rewrites => self.access,
-        };
-        Demand { access, ..self }
-    }
-
-    /// Returns whether a request from an S3 gateway has bypassed a bucket policy that might deny it. That happens if a
-    /// link leads from the requested path `target` to a different real path, which is `name` in `directory`. The
-    /// gateway evaluates the policy only for the requested key, so its decision is valid only if that key is the real
-    /// path of the object.
-    pub(crate) fn evades_policy<T: ReadTables>(
-        self,
-        tables: &T,
-        target: &Target,
-        mut directory: InodeId,
-        name: &str,
-        entry: Option<&Entry>,
-    ) -> Result<bool, T::Error> {
-        let Scope::Granted(granted) = &self.access.0 else {
-            return Ok(false);
-        };
-        let Some(root) = &granted.buckets else {
-            return Ok(false);
-        };
-        let limited = s3_actions(tables, &granted.user.name)?;
-        let may_deny = |entry: &Entry| {
-            // JSON can write any letter as a `\u` escape, so a policy with escapes might contain `Deny`, too.
-            let settings = String::from_utf8_lossy(&entry.attributes.access);
-            settings.contains("Deny") || settings.contains("\\u")
-        };
-        let is_limited = entry.is_some_and(Entry::is_directory) && limited.contains_key(name);
-        let mut path = name.to_owned();
-        let mut has_policy = is_limited || entry.is_some_and(may_deny);
-        loop {
-            let is_judged =
-                || target.directory == InodeId::ROOT && target.path == root.descendant(path.split('/'));
-            if has_policy && !is_judged() {
-                return Ok(true);
-            }
-            let Some(record) = tables.directory(directory)? else {
-                return Ok(false);
-            };
-            let above = tables.entry(record.parent, &record.name)?;
-            has_policy = limited.contains_key(&record.name) || above.as_ref().is_some_and(may_deny);
-            (directory, path) = (record.parent, format!("{}/{path}", record.name));
-        }
-    }
-
-    /// Returns a check that the same caller may see whether a path exists.
-    pub(crate) fn to_see(self) -> Self {
-        let need = Need::See;
-        Demand { need, ..self }
-    }
-
-    /// Returns a check that the same caller may read a path.
-    pub(crate) fn to_read(self) -> Self {
-        let need = Need::Right(Right::Read);
-        Demand { need, ..self }
-    }
-
-    /// Builds the `PermissionDenied` refusal that the caller gets if the check fails.
-    pub fn refusal(self, target: &dyn std::fmt::Display) -> Refusal {
-        let right = match self.need {
-            Need::See => Right::Read,
-            Need::Right(right) => right,
-        };
-        let who = match &self.access.0 {
-            Scope::Granted(granted) => granted.user.name.as_str(),
-            Scope::Everything | Scope::Rewrites => "a DataServer",
-        };
-        Refusal::permission_denied(format!("{who} has no right to {right} {target}"))
     }
 }
 

@@ -6,10 +6,10 @@
 
 use minfs_proto::ids::InodeId;
 
-use crate::domain::access::{indexes, users};
+use crate::domain::access::{bucket_index, indexes, users};
 use crate::domain::command::{Applied, Outcome};
 use crate::domain::formats::{
-    WITH_APPROVED_ACLS, WITH_QUOTA_COUNTS, WITH_USER_INDEXES, WITH_USERS, WITH_VERSIONS,
+    WITH_APPROVED_ACLS, WITH_DENIALS, WITH_QUOTA_COUNTS, WITH_USER_INDEXES, WITH_USERS, WITH_VERSIONS,
 };
 use crate::domain::history::adoption;
 use crate::domain::tables::Tables;
@@ -32,7 +32,11 @@ pub(crate) fn raise<T: Tables>(tables: &mut T, format: u32) -> Result<Applied, T
     if counters.format < WITH_APPROVED_ACLS && format >= WITH_APPROVED_ACLS {
         counters.guards_acls_from = Some(InodeId(counters.next_inode));
     }
+    let lacks_bucket_index = counters.format < WITH_DENIALS && format >= WITH_DENIALS;
     counters.format = counters.format.max(format);
     tables.put_counters(counters)?;
+    if lacks_bucket_index {
+        bucket_index::search(tables, InodeId::ROOT)?;
+    }
     Ok(Ok(Outcome::Changed))
 }

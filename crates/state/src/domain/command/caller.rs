@@ -73,6 +73,9 @@ pub enum Limit {
     /// Forbids following a link to an object whose bucket policy might deny the request, because the S3 gateway has
     /// checked only the requested key. The path is the directory that contains the gateway's buckets.
     ByKey(CleanPath),
+    /// Accompanies a [`Limit::ByKey`] whose sender is no gateway of the cluster. So the sender is not trusted to have
+    /// evaluated any bucket policy.
+    Untrusted,
     /// Allows only what at least one of these grants allows.
     Within(Vec<(CleanPath, Right)>),
     /// Allows what the rules of single sign-on give to this session. See

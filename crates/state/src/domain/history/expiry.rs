@@ -20,6 +20,7 @@ use super::adoption;
 use super::imports::record_of_marker;
 use super::inode_names::{forget_deleted, forgotten};
 use super::past::{ChangeContext, check_readable, file_past, release, remove_past};
+use crate::domain::access::bucket_index;
 use crate::domain::blocks::pieces::{release_more, remove_references};
 use crate::domain::blocks::replicas::discard_open_writes;
 use crate::domain::command::{Applied, Outcome, Refusal};
@@ -91,6 +92,7 @@ pub fn is_due<T: ReadTables>(tables: &T, horizon: Stamp) -> Result<bool, T::Erro
     let counters = tables.counters()?;
     if counters.adoption.is_pending()
         || counters.uncounted_from.is_some()
+        || bucket_index::unsearched(tables)?.is_some()
         || tables.last_unreleased()?.is_some()
     {
         return Ok(true);
@@ -135,6 +137,8 @@ fn reclaim_next<T: Tables>(tables: &mut T, now: i64) -> Result<bool, T::Error> {
         adoption::step(tables)?;
     } else if let Some(from) = counters.uncounted_from {
         count_older(tables, from)?;
+    } else if let Some(from) = bucket_index::unsearched(tables)? {
+        bucket_index::search(tables, from)?;
     } else if let Some((directory, deleted)) = tables.first_expired_directory()? {
         remove_child(tables, now, directory, deleted)?;
     } else {
@@ -399,6 +403,7 @@ pub(super) fn expire_directory<T: Tables>(
     deleted: Stamp,
 ) -> Result<(), T::Error> {
     release(tables, directory)?;
+    bucket_index::forget(tables, directory)?;
     tables.remove_directory(directory)?;
     tables.put_expired_directory(directory, deleted)
 }

@@ -543,9 +543,10 @@ fn place_of_version<T: ReadTables>(
         demand
     };
     let key = names.join("/");
-    if !demand.is_met(tables, start, &key, None)?
-        || is_behind_link && demand.evades_policy(tables, target, start, &key, None)?
-    {
+    if let Err(refusal) = demand.check(tables, (start, &key), None, target)? {
+        return Ok(Err(refusal));
+    }
+    if is_behind_link && demand.evades_policy(tables, target, start, &key, None)? {
         return Ok(Err(demand.refusal(target)));
     }
     let found = Versions::new(start, names.clone(), View::default()).find(tables, &version_id(stored.0))?;
@@ -562,6 +563,13 @@ fn place_of_version<T: ReadTables>(
         let is_it =
             matches!(&record.kind, RecordKind::Past(past) if past.stood() && past.until.before() == stored);
         found = is_it.then_some(record);
+    }
+    // The version may be in a bucket that was deleted, or in a folder that has moved.
+    if let Some(record) = &found
+        && let Err(refusal) =
+            demand.check_policies(tables, record.directory, &record.name, Some(record.entry()))?
+    {
+        return Ok(Err(refusal));
     }
     Ok(match found {
         Some(record) if record.entry().is_shed() => Err(refusals::content_expired(target).into()),

@@ -7,11 +7,13 @@
 //! - A write lease below a quota always comes with a booked share of the quota.
 //! - No write lease is granted in a bucket with versioning, because a mount cannot predict which changes the servers
 //!   would refuse there.
+//! - No lease is granted where a bucket policy may deny what the mount would do without asking.
 
 use std::collections::BTreeSet;
 
 use minfs_leases::table::{self, By, Revocation};
 use minfs_leases::{Manner, Mode, Need, RESERVED_INODES, turns};
+use minfs_policy::other_doors::{DELETE, EXPIRE, LIST, PUT, READ};
 use minfs_proto::errors::refusals;
 use minfs_proto::ids::{ID_LIMIT, InodeId};
 use minfs_proto::path::CleanPath;
@@ -20,6 +22,7 @@ use super::claims::{Counted, Leases};
 use super::locks::session_of;
 use super::{bookings, sessions};
 use crate::domain::access::rights::Demand;
+use crate::domain::access::rights::denials::Reach;
 use crate::domain::command::{Applied, ClientOp, LeaseOp, MountOp, NewKind, Outcome, Refusal, Target};
 use crate::domain::formats::WITH_FLUSH_BEFORE_RIGHTS;
 use crate::domain::history::past::ChangeContext;
@@ -285,8 +288,18 @@ fn take<T: Tables>(
     } else {
         Right::Read
     });
-    if !demand.is_met(tables, directory, "", None)? {
+    if !demand.is_granted(tables, directory, "", None)? {
         return Ok(Err(demand.refusal(&Target::from(directory))));
+    }
+    let actions = match mode {
+        Mode::Write => &[LIST, READ, PUT, DELETE, EXPIRE][..],
+        Mode::Read => &[LIST, READ][..],
+    };
+    let denial = context
+        .access
+        .check_denials(tables, (directory, ""), None, actions, Reach::Keys)?;
+    if denial.is_err() {
+        return Ok(Err(refusals::no_lease().into()));
     }
     let quotas = match mode {
         Mode::Write => quotas_above(tables, directory)?,

@@ -10,11 +10,12 @@ use minfs_proto::objects::object_keys::{
     acl_place, key_of,
 };
 
+use crate::domain::access::rights::real_path;
 use crate::domain::command::AttributeChange;
 use crate::domain::formats::{WITH_APPROVED_ACLS, WITH_CARRIED_ATTRIBUTES};
 use crate::domain::history::past::ChangeContext;
 use crate::domain::state::{Attributes, Entry, Right};
-use crate::domain::tables::ReadTables;
+use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::object_lock::fields_of;
 use crate::domain::tree::walk::Dentry;
 
@@ -100,7 +101,7 @@ pub(crate) fn acl_applies_at<T: ReadTables>(
 }
 
 /// Returns the ancestor directory for which, as the bucket, `acl` was set on `name` in `directory`.
-fn bucket_of_acl<T: ReadTables>(
+pub(crate) fn bucket_of_acl<T: ReadTables>(
     tables: &T,
     acl: &[u8],
     mut directory: InodeId,
@@ -145,6 +146,27 @@ pub(crate) fn review_approval<T: ReadTables>(
     };
     if !is_approved {
         attributes.extended.remove(APPROVED_ACL);
+    }
+    Ok(())
+}
+
+/// Ends the approvals of all ACLs below a `directory` that has come back in one step, unless the caller administers their
+/// bucket. Any directory below the root may be that bucket, so the caller must administer the topmost one.
+pub(crate) fn review_approvals_below<T: Tables>(
+    tables: &mut T,
+    context: ChangeContext<'_>,
+    directory: InodeId,
+) -> Result<(), T::Error> {
+    if context.format < WITH_APPROVED_ACLS || context.access.check_path(Right::Administer, "/").is_ok() {
+        return Ok(());
+    }
+    let path = real_path(tables, directory, "")?.unwrap_or_default();
+    let top = format!("/{}", path.split('/').nth(1).unwrap_or_default());
+    if context.access.check_path(Right::Administer, &top).is_err()
+        && let Some(mut record) = tables.directory(directory)?
+    {
+        record.unapproved = context.stamp;
+        tables.put_directory(directory, &record)?;
     }
     Ok(())
 }

@@ -3,6 +3,7 @@
 
 use super::carry::{Operation, acl_applies_at, carry, drop_false_approval};
 use crate::domain::formats::WITH_RENAME_STAMPS;
+use minfs_policy::other_doors::READ;
 use minfs_proto::errors::refusals;
 use minfs_proto::limits::MAX_NAMES;
 use minfs_proto::modes::{CAPABILITY, without_setuid};
@@ -10,6 +11,7 @@ use minfs_proto::modes::{CAPABILITY, without_setuid};
 use super::inodes::{ResolvedHandle, Revision, resolve, revise, spread};
 use super::namespace::{check_settings, create, set_attributes_of, unplaced_entry};
 use super::rename::rename;
+use crate::domain::access::rights::denials::Reach;
 use crate::domain::blocks::pieces::add_references;
 use crate::domain::command::{Applied, AttributeChange, Handle, NewKind, Outcome, Refusal, Replace, Target};
 use crate::domain::formats::WITH_SETUID_CLEARING;
@@ -40,6 +42,14 @@ pub(crate) fn link<T: Tables>(
     if found.entry.is_directory() {
         return Ok(Err(refusals::link_to_directory(&file.target).into()));
     }
+    // The content becomes readable under the new name.
+    allowed!(context.access.check_denials(
+        tables,
+        found.place(),
+        Some(&found.entry),
+        &[READ],
+        Reach::Entry
+    )?);
     let new = (place.directory, place.name.as_str());
     if found.directory == HIDDEN {
         return if is_linkable(tables, context, file.inode)? {

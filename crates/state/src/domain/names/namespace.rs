@@ -3,13 +3,15 @@
 //! No rule here rewrites the entries below a directory. A recursive delete only moves the directory's own entry to the
 //! history.
 
+use minfs_policy::other_doors::{DELETE, EXPIRE};
 use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
-use minfs_proto::objects::object_keys::{IMPLICIT, UPLOADS, VERSIONING};
+use minfs_proto::objects::object_keys::{IMPLICIT, LIFECYCLE, UPLOADS, VERSIONING};
 
 use super::carry::{drop_false_approval, inherit_group};
 use super::inodes::{Revision, is_short_lived, spread};
 use crate::domain::access::rights::Demand;
+use crate::domain::access::rights::denials::Reach;
 use crate::domain::blocks::pieces::remove_references;
 use crate::domain::blocks::replicas::discard_open_writes;
 use crate::domain::command::{Applied, AttributeChange, NewKind, Outcome, Refusal, Target};
@@ -202,6 +204,17 @@ pub(crate) fn check_settings<T: ReadTables>(
                 demand.refusal(&format!("{target}, which the attribute {attribute} needs"))
             ));
         }
+        if attribute == LIFECYCLE && old != new.as_deref() && context.access.may_be_denied() {
+            let bucket = tables.entry(directory, name)?;
+            let place = (directory, name);
+            allowed!(context.access.check_denials(
+                tables,
+                place,
+                bucket.as_ref(),
+                &[EXPIRE],
+                Reach::Entry
+            )?);
+        }
         if attribute == VERSIONING
             && old != new.as_deref()
             && tables.counters()?.lock_clock.is_some()
@@ -289,6 +302,16 @@ pub(crate) fn delete<T: Tables>(
     if entry.is_directory() && !recursive && !is_empty(tables, entry.inode)? {
         return Ok(Err(refusals::not_empty(target).into()));
     }
+    let reach = if recursive {
+        Reach::of(&entry)
+    } else {
+        Reach::Entry
+    };
+    allowed!(
+        context
+            .access
+            .check_denials(tables, (directory, &name), Some(&entry), &[DELETE], reach)?
+    );
     allowed!(check_may_take(tables, context, &entry, target)?);
     allowed!(check_may_delete(
         tables,

@@ -2,6 +2,8 @@
 //!
 //! Entries are keyed by the inode of their directory, so renaming a directory rewrites nothing below it.
 
+use minfs_leases::Need;
+use minfs_policy::other_doors::{DELETE, LIST, PUT, READ};
 use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
 use minfs_proto::objects::object_keys::ATTRIBUTES;
@@ -10,6 +12,7 @@ use super::carry::{Operation, carry};
 use super::carry::{acl_applies_at, drop_limited_acl};
 use super::inodes::{Revision, spread};
 use super::namespace::{already_exists, check_may_take, existing, is_empty, mark_deleted, not_found};
+use crate::domain::access::rights::denials::Reach;
 use crate::domain::command::{Applied, AttributeChange, Outcome, Refusal, Replace, Target};
 use crate::domain::formats::WITH_CARRIED_ATTRIBUTES;
 use crate::domain::formats::{WITH_GUARDED_VERSIONS, WITH_RENAME_STAMPS};
@@ -62,6 +65,7 @@ pub(crate) fn rename<T: Tables>(
     )?);
     let old_name = (directory, name.as_str());
     let new_name = (place.directory, place.name.as_str());
+    allowed!(check_policies(tables, context, &source, old_name, new_name)?);
     allowed!(check_versions_stay(
         tables, context, &source, old_name, new_name, from
     )?);
@@ -69,6 +73,7 @@ pub(crate) fn rename<T: Tables>(
         allowed!(check_may_leave(tables, context, old, to)?);
         if mode == Replace::Exchange {
             allowed!(check_move(tables, old, directory)?);
+            allowed!(check_policies(tables, context, old, new_name, old_name)?);
             allowed!(check_versions_stay(tables, context, old, new_name, old_name, to)?);
             allowed!(check_may_enter(
                 tables,
@@ -175,6 +180,29 @@ fn check_may_leave<T: ReadTables>(
 ) -> Result<Result<(), Refusal>, T::Error> {
     allowed!(check_may_take(tables, context, entry, target)?);
     check_none_below(tables, context.now_ms, entry, target)
+}
+
+/// Checks that no bucket policy denies the move of `entry`. As in S3, it counts as a read, a delete and a put.
+fn check_policies<T: ReadTables>(
+    tables: &T,
+    context: ChangeContext<'_>,
+    entry: &Entry,
+    from: (InodeId, &str),
+    to: (InodeId, &str),
+) -> Result<Result<(), Refusal>, T::Error> {
+    let access = context.access;
+    let reach = Reach::of(entry);
+    allowed!(access.check_denials(tables, from, Some(entry), &[READ, DELETE], reach)?);
+    allowed!(access.check_denials(tables, to, None, &[PUT], reach)?);
+    if entry.is_directory()
+        && access
+            .check_denials(tables, to, None, &[LIST, READ, DELETE], reach)?
+            .is_err()
+    {
+        // The mount must not keep its write leases in a place where its queued changes could be refused.
+        tables.claim(entry.inode, Need::Flush);
+    }
+    Ok(Ok(()))
 }
 
 /// Checks that only an administrator moves a directory with objects out of a bucket with versioning. The versions move with

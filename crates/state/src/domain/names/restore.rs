@@ -37,11 +37,14 @@
 //! A restore is an ordinary change with a new stamp. A file that it replaces moves to the history, so the restore can
 //! be undone.
 
+use minfs_policy::other_doors::PUT;
 use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
 use minfs_proto::objects::object_keys::{IMPLICIT, LIFECYCLE, RESTORING, VERSION_MOMENTS, VERSIONING};
 
-use super::carry::{Operation, carry, give_to_caller, review_approval};
+use super::carry::{Operation, carry, give_to_caller, review_approval, review_approvals_below};
+use crate::domain::access::bucket_index::note_settings;
+use crate::domain::access::rights::denials::Reach;
 use crate::domain::access::rights::{Access, real_path};
 use crate::domain::blocks::pieces::add_references;
 use crate::domain::blocks::replicas::discard_open_writes;
@@ -252,6 +255,7 @@ fn put_copy<T: Tables>(
     copy.attributes.author = context.author();
     if copy.is_directory() {
         place_new_directory(tables, inode, directory, &name, context.time)?;
+        note_settings(tables, inode, &[], &copy.attributes.access)?;
     }
     store(
         tables,
@@ -528,6 +532,12 @@ fn put_back<T: Tables>(
 ) -> Result<Result<(), Refusal>, T::Error> {
     attributes.author = context.author();
     let inode = entry.inode;
+    let to = (place.directory, place.name.as_str());
+    allowed!(
+        context
+            .access
+            .check_denials(tables, to, Some(&entry), &[PUT], Reach::Tree)?
+    );
     if (record.parent, &record.name) != (place.directory, &place.name) {
         allowed!(check_none_below(
             tables,
@@ -576,6 +586,7 @@ fn put_back<T: Tables>(
         )?;
         add_totals(tables, record.parent, growth.reversed(), None)?;
     }
+    note_settings(tables, inode, &entry.attributes.access, &attributes.access)?;
     put_in(
         tables,
         context.stamp,
@@ -584,6 +595,7 @@ fn put_back<T: Tables>(
         &place.name,
         Entry { attributes, ..entry },
     )?;
+    review_approvals_below(tables, context, inode)?;
     add_totals(tables, place.directory, growth, Some(context.time))?;
     Ok(Ok(()))
 }

@@ -9,6 +9,7 @@ use minfs_proto::objects::object_keys::{ATTRIBUTES, MARKED};
 use serde_json::value::RawValue;
 
 use super::keys::Key;
+use crate::domain::access::bucket_index::note_settings;
 use crate::domain::command::{Applied, AttributeChange, Outcome, Refusal, Target, VersionChange};
 use crate::domain::formats::WITH_INTERIM_VERSIONS;
 use crate::domain::history::past::{ChangeContext, keep_as_it_was};
@@ -63,6 +64,7 @@ pub(crate) fn configure<T: Tables>(
             ..old.clone()
         };
         entry.attributes.access = access.to_vec();
+        note_settings(tables, old.inode, &old.attributes.access, access)?;
         keep_as_it_was(
             tables,
             context,

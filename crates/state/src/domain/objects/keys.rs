@@ -3,11 +3,13 @@
 //!
 //! These commands follow no symbolic links within the bucket, because a link is not an object and has no versions.
 
+use minfs_policy::other_doors::DELETE;
 use minfs_proto::errors::refusals;
 use minfs_proto::ids::{ID_LIMIT, InodeId};
 use minfs_proto::objects::object_keys::{FOLDER, IMPLICIT, ITSELF};
 
 use crate::domain::access::rights::Demand;
+use crate::domain::access::rights::denials::Reach;
 use crate::domain::blocks::pieces::add_references;
 use crate::domain::blocks::replicas::discard_open_writes;
 use crate::domain::command::{Applied, AttributeChange, Condition, Outcome, Refusal, Target};
@@ -56,9 +58,7 @@ impl Key {
         let Some(entry) = place.entry.filter(Entry::is_directory) else {
             return Ok(Err(Refusal::not_found(format!("not found: {bucket}"))));
         };
-        if !demand.is_met(tables, entry.inode, &names.join("/"), None)? {
-            return Ok(Err(demand.refusal(&target)));
-        }
+        allowed!(demand.check(tables, (entry.inode, &names.join("/")), None, &target)?);
         Ok(Ok(Key {
             view: View::of(tables, &entry)?,
             bucket: entry,
@@ -285,6 +285,13 @@ pub(crate) fn delete_object<T: Tables>(
     imported: &[u8],
 ) -> Result<Applied, T::Error> {
     let key = allowed!(Key::find(tables, context.to_write(), bucket, key)?);
+    let path = key.names.join("/");
+    let place = (key.bucket.inode, path.as_str());
+    allowed!(
+        context
+            .access
+            .check_denials(tables, place, None, &[DELETE], Reach::Entry)?
+    );
     let way = allowed!(Way::to(tables, context, &key)?);
     let present = key.versions().present(tables)?;
     let found = Dentry {

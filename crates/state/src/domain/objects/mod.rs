@@ -5,8 +5,10 @@
 //!
 //! - [`keys`]: the commands that address an object by its key.
 //! - `bucket_commands`: the commands that configure a bucket or lock a version.
+//! - [`acls`]: finds the ACLs of all objects, and the buckets whose settings name a user.
 //! - [`listing`]: lists keys in byte order.
 
+pub mod acls;
 pub(super) mod bucket_commands;
 pub mod keys;
 pub mod listing;

@@ -337,6 +337,9 @@ pub struct Directory {
     /// The stamp at which the directory last got another name or parent. S3 ACLs that were set below it before this
     /// stamp do not apply.
     pub renamed: Stamp,
+    /// The stamp at which a mere writer last restored the directory. Public ACLs that were set below it before this stamp
+    /// count as not approved by an administrator.
+    pub unapproved: Stamp,
 }
 
 impl Directory {
@@ -364,6 +367,7 @@ impl Directory {
             locked_until: LockTime::default(),
             arrived: Stamp::default(),
             renamed: Stamp::default(),
+            unapproved: Stamp::default(),
         }
     }
 

@@ -62,7 +62,7 @@ impl fmt::Debug for Key {
     }
 }
 
-/// An index of users, people or sign-ins. Each maps a text to a text. The numbers are stored, so they must not change.
+/// An index of users, people, sign-ins or buckets. Each maps a text to a text. The numbers are stored, so they must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Index {
     /// From `KEY/USER` to the user who has that access key.
@@ -93,6 +93,11 @@ pub enum Index {
     RetiredUid = 21,
     /// From the hash of a user's name to the only record of that user's sign-outs from the console.
     SignOuts = 22,
+    /// The inodes of the directories that have access settings, or had them at their deletion. The values are empty.
+    Bucket = 75,
+    /// Those entries of [`Index::Bucket`] whose policy has a `Deny` that can bind a request outside S3. While directories of
+    /// an older format are still to be entered, the empty key has the next inode as its value.
+    Denial = 76,
     /// From the cluster id of a restored epoch to the state that it began with. Only a restore writes and reads these
     /// entries.
     Origin = 12,

@@ -160,6 +160,8 @@ pub struct Arrival {
     pub arrived: Stamp,
     /// The stamp of the last rename, including a rename of the bucket.
     pub renamed: Stamp,
+    /// The stamp of the last restore by a mere writer. See [`Directory::unapproved`].
+    pub unapproved: Stamp,
 }
 
 /// Returns when `directory` or one of its ancestors was last renamed or restored. See [`Arrival`].
@@ -171,6 +173,7 @@ pub fn arrival<T: ReadTables>(tables: &T, mut directory: InodeId) -> Result<Arri
         if record.parent != InodeId::ROOT {
             latest.arrived = latest.arrived.max(record.arrived);
         }
+        latest.unapproved = latest.unapproved.max(record.unapproved);
         (latest.renamed, directory) = (latest.renamed.max(record.renamed), record.parent);
     }
     Ok(latest)

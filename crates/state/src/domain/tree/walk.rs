@@ -188,9 +188,10 @@ fn resolve<T: ReadTables>(
             name,
             entry,
         }) => {
-            demand.is_met(tables, *directory, name, entry.as_ref())?
-                && !(walk.links > 0
-                    && demand.evades_policy(tables, target, *directory, name, entry.as_ref())?)
+            if let Err(refusal) = demand.check(tables, (*directory, name), entry.as_ref(), target)? {
+                return Ok(Err(Missing::Denied(refusal)));
+            }
+            !(walk.links > 0 && demand.evades_policy(tables, target, *directory, name, entry.as_ref())?)
         }
         // Reveal that a component is missing only to a caller who would be allowed to see it.
         Err(_) => demand
@@ -320,7 +321,9 @@ impl<'t> Walk<'t> {
             // The check at the end of the path does not cover symbolic links on the way, or names at an earlier moment.
             // So check those here.
             if (follows || at != Stamp::PRESENT)
-                && !demand.to_see().is_met(tables, directory, &name, entry.as_ref())?
+                && !demand
+                    .to_see()
+                    .is_granted(tables, directory, &name, entry.as_ref())?
             {
                 return Ok(Err(Missing::Denied(demand.refusal(self.target))));
             }

@@ -228,6 +228,9 @@ struct DirectoryRecord {
     /// The stored value of `Directory::keep_ms`. Added in format 18.
     #[prost(uint64, optional, tag = "40")]
     keep_ms: Option<u64>,
+    /// The stored value of `Directory::unapproved`. Added in format 18.
+    #[prost(fixed64, tag = "75")]
+    unapproved: u64,
 }
 
 fn decoded<T>(what: &str, part: Result<T, DecodeError>) -> Result<T, StorageError> {
@@ -496,6 +499,7 @@ pub fn encode_directory(directory: &Directory) -> Vec<u8> {
         locked_until,
         arrived,
         renamed,
+        unapproved,
     } = directory;
     encode(&DirectoryRecord {
         parent: parent.0,
@@ -525,6 +529,7 @@ pub fn encode_directory(directory: &Directory) -> Vec<u8> {
         locked_until: LockRecord::of_time(*locked_until),
         arrived: arrived.0,
         renamed: renamed.0,
+        unapproved: unapproved.0,
     })
 }
 
@@ -573,5 +578,6 @@ pub fn decode_directory(bytes: &[u8]) -> Result<Directory, StorageError> {
         locked_until: record.locked_until.unwrap_or_default().time(),
         arrived: Stamp(record.arrived),
         renamed: Stamp(record.renamed),
+        unapproved: Stamp(record.unapproved),
     })
 }

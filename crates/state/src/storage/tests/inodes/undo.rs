@@ -396,7 +396,7 @@ fn no_link_leads_a_gateway_past_a_deny() {
         assert_eq!(
             rig.size_at(keys[0], Stamp::PRESENT),
             Ok(1),
-            "policies bind only S3"
+            "a link hides nothing from the MetaServers"
         );
     }
 }

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use minfs_client::proto::admin::Right;
+use minfs_proto::admin::Right;
 use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
@@ -14,13 +14,13 @@ use super::conditions::{Condition, ConditionKey, Fact};
 use super::pattern::{Pattern, Syntax};
 
 /// The maximum size of a policy in bytes, as in AWS.
-pub(crate) const MAX_BYTES: usize = 20 << 10;
+pub const MAX_BYTES: usize = 20 << 10;
 
 /// The version of the policy language that supports variables.
-pub(crate) const VERSION: &str = "2012-10-17";
+pub const VERSION: &str = "2012-10-17";
 
 /// The prefix of the resource name (ARN) of every bucket and object.
-pub(crate) const ARN: &str = "arn:aws:s3:::";
+pub const ARN: &str = "arn:aws:s3:::";
 
 const WILDCARDS: Syntax = Syntax {
     wildcards: true,
@@ -29,14 +29,16 @@ const WILDCARDS: Syntax = Syntax {
 
 /// A parsed bucket policy.
 #[derive(Debug, Default)]
-pub(crate) struct Policy {
+pub struct Policy {
     /// The statements, in the order in which the policy lists them.
-    pub(crate) statements: Vec<Statement>,
+    pub statements: Vec<Statement>,
 }
 
+/// One statement of a policy.
 #[derive(Debug)]
-pub(crate) struct Statement {
-    pub(crate) allows: bool,
+pub struct Statement {
+    /// Whether the effect is `Allow`. Otherwise it is `Deny`.
+    pub allows: bool,
     /// The users that the principal names. `None` stands for `*`, which means everybody.
     users: Option<BTreeSet<String>>,
     is_for_other_users: bool,
@@ -49,13 +51,15 @@ pub(crate) struct Statement {
 }
 
 /// The input of a policy evaluation: which user wants to perform which action on which resource.
-pub(crate) struct Question<'q> {
+pub struct Question<'q> {
     /// The user, or `None` if the request is not signed.
-    pub(crate) user: Option<&'q str>,
-    pub(crate) action: Action,
+    pub user: Option<&'q str>,
+    /// The action that the user wants to perform.
+    pub action: Action,
     /// The resource, as `bucket` or `bucket/key`.
-    pub(crate) resource: &'q str,
-    pub(crate) facts: &'q dyn Fn(&ConditionKey) -> Fact,
+    pub resource: &'q str,
+    /// Supplies the value of each condition key.
+    pub facts: &'q dyn Fn(&ConditionKey) -> Fact,
 }
 
 /// Deserializing into this type checks that no JSON object has a duplicate member name. Duplicates are ambiguous,
@@ -116,7 +120,7 @@ fn members<'v>(value: &'v Value, what: &str, known: &[&str]) -> Result<&'v Map<S
 }
 
 /// Returns the elements of a JSON array. Any other value is treated as a list with one element.
-pub(crate) fn list_of(value: &Value) -> &[Value] {
+pub fn list_of(value: &Value) -> &[Value] {
     value
         .as_array()
         .map_or(std::slice::from_ref(value), Vec::as_slice)
@@ -312,22 +316,42 @@ impl Statement {
     }
 
     /// Returns whether the principal includes `user`, who is `None` for an unsigned request.
-    pub(crate) fn is_for(&self, user: Option<&str>) -> bool {
+    pub fn is_for(&self, user: Option<&str>) -> bool {
         let is_named = |users: &BTreeSet<String>| user.is_some_and(|user| users.contains(user));
         self.users.as_ref().is_none_or(is_named) != self.is_for_other_users
     }
 
     fn applies_to(&self, question: &Question<'_>) -> bool {
+        self.has_terms_of(question)
+            && self.names(question.resource, question.user) != self.is_for_other_resources
+    }
+
+    /// Returns whether the statement may apply to any resource that begins with the resource of `question`.
+    fn may_apply_below(&self, question: &Question<'_>) -> bool {
         let Question { user, resource, .. } = *question;
+        let (_, rest) = split_bucket(resource);
+        let may_be_named = if self.is_for_other_resources {
+            !self
+                .resources
+                .iter()
+                .any(|it| it.matches_all_below(resource, user))
+        } else {
+            self.resources.iter().any(|it| it.may_match_below(resource, user))
+                || self.in_any_bucket.iter().any(|it| it.may_match_below(rest, user))
+        };
+        may_be_named && self.has_terms_of(question)
+    }
+
+    /// Returns whether the action, the principal and the conditions match. The resource is not compared.
+    fn has_terms_of(&self, question: &Question<'_>) -> bool {
+        let user = question.user;
         let holds = |condition: &Condition| match (question.facts)(&condition.key) {
             Fact::Elsewhere => self.allows,
+            Fact::Unknown => !self.allows,
             // A condition that cannot be evaluated must not give access: it fails in an `Allow`, and holds in a `Deny`.
             Fact::Values(values) => condition.holds(&values, user).unwrap_or(!self.allows),
         };
-        self.actions.has(question.action)
-            && self.is_for(user)
-            && self.names(resource, user) != self.is_for_other_resources
-            && self.conditions.iter().all(holds)
+        self.actions.has(question.action) && self.is_for(user) && self.conditions.iter().all(holds)
     }
 
     /// Returns whether one of the statement's resources matches `resource`, which is in the policy's bucket.
@@ -344,20 +368,27 @@ impl Statement {
 
     /// Returns whether this is an `Allow` statement for everybody, including unsigned requests. The statement may still
     /// have conditions.
-    pub(crate) fn is_for_everybody(&self) -> bool {
+    pub fn is_for_everybody(&self) -> bool {
         self.allows && self.users.is_none()
     }
 
     /// Returns whether any action of this statement modifies data or settings.
-    pub(crate) fn changes(&self) -> bool {
+    pub fn changes(&self) -> bool {
         self.actions.iter().any(|action| action.right() > Right::Read)
     }
 
-    pub(crate) fn has(&self, action: Action) -> bool {
+    /// Returns whether the statement is about `action`.
+    pub fn has(&self, action: Action) -> bool {
         self.actions.has(action)
     }
 
-    pub(crate) fn has_conditions(&self) -> bool {
+    /// Returns the keys that the conditions of the statement test.
+    pub(crate) fn condition_keys(&self) -> impl Iterator<Item = &ConditionKey> {
+        self.conditions.iter().map(|condition| &condition.key)
+    }
+
+    /// Returns whether the statement has any condition.
+    pub fn has_conditions(&self) -> bool {
         !self.conditions.is_empty()
     }
 }
@@ -367,7 +398,7 @@ impl Policy {
     ///
     /// # Errors
     /// Fails if the policy is invalid or uses an unsupported feature. The message names the problem and its statement.
-    pub(crate) fn new(text: &str, bucket: Option<&str>) -> Result<Self, String> {
+    pub fn new(text: &str, bucket: Option<&str>) -> Result<Self, String> {
         if text.len() > MAX_BYTES {
             return Err(format!(
                 "a policy has {MAX_BYTES} bytes at most, not {}",
@@ -396,20 +427,26 @@ impl Policy {
 
     /// Returns whether any `Allow` statement (if `allows` is set) or any `Deny` statement (otherwise) applies to
     /// `question`.
-    pub(super) fn says(&self, allows: bool, question: &Question<'_>) -> bool {
+    pub(crate) fn says(&self, allows: bool, question: &Question<'_>) -> bool {
         let mut statements = self.statements.iter();
         statements.any(|statement| statement.allows == allows && statement.applies_to(question))
     }
 
+    /// Returns whether a `Deny` statement may apply to any resource that begins with the resource of `question`.
+    pub(crate) fn may_deny_below(&self, question: &Question<'_>) -> bool {
+        let mut statements = self.statements.iter();
+        statements.any(|statement| !statement.allows && statement.may_apply_below(question))
+    }
+
     /// Returns the users that the policy names as principals.
-    pub(crate) fn users(&self) -> impl Iterator<Item = &String> {
+    pub fn users(&self) -> impl Iterator<Item = &String> {
         self.statements
             .iter()
             .flat_map(|statement| statement.users.iter().flatten())
     }
 
     /// Returns whether a principal names `user` in an `Allow`, or as an exception from a `Deny`.
-    pub(crate) fn favours(&self, user: &str) -> bool {
+    pub fn favours(&self, user: &str) -> bool {
         self.statements.iter().any(|statement| {
             let is_named = statement.users.as_ref().is_some_and(|users| users.contains(user));
             is_named && (statement.allows || statement.is_for_other_users)
@@ -418,7 +455,7 @@ impl Policy {
 
     /// Returns whether the policy allows anything to everybody, without a condition that limits it to specific users or
     /// networks.
-    pub(crate) fn is_public(&self) -> bool {
+    pub fn is_public(&self) -> bool {
         let mut open = self
             .statements
             .iter()
@@ -427,7 +464,7 @@ impl Policy {
     }
 
     /// Returns whether any statement for `action` has a condition on the tags of the existing object.
-    pub(super) fn looks_at_objects(&self, action: Action) -> bool {
+    pub(crate) fn looks_at_objects(&self, action: Action) -> bool {
         let statements = self.statements.iter().filter(|statement| statement.has(action));
         let mut conditions = statements.flat_map(|statement| &statement.conditions);
         conditions.any(|condition| matches!(condition.key, ConditionKey::ExistingTag(_)))

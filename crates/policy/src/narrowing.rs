@@ -5,7 +5,7 @@
 
 use serde_json::Value;
 
-use super::access::{AccessDocument, Block, Ownership};
+use super::access::{Access, AccessDocument, Block, Ownership};
 use super::acl::Grantee;
 use super::document::list_of;
 use super::quirks::Quirk;
@@ -32,6 +32,44 @@ pub fn narrowed_access(older: &[u8], newer: &[u8]) -> Option<Vec<u8>> {
     }
     add_block(&mut both, &newer);
     (both != older).then(|| both.bytes())
+}
+
+/// Returns the stored settings with a public access block that ignores all public ACLs. Returns `None` if no public ACL
+/// counts in the bucket anyway.
+pub fn without_public_acls(stored: &[u8]) -> Option<Vec<u8>> {
+    let document = AccessDocument::of(stored)?;
+    if !document.has_acls() || document.block().ignore_public_acls {
+        return None;
+    }
+    let block = Block {
+        ignore_public_acls: true,
+        ..Block::default()
+    };
+    Some(with_block(document, block))
+}
+
+/// Returns the stored settings with a public access block that suspends the bucket's public policy and public ACL.
+/// Returns `None` if neither is public.
+pub fn without_public_access(stored: &[u8]) -> Option<Vec<u8>> {
+    let access = Access::of(stored);
+    if !access.is_public() {
+        return None;
+    }
+    let block = Block {
+        ignore_public_acls: true,
+        restrict_public_buckets: true,
+        ..Block::default()
+    };
+    Some(with_block(access.stored, block)).filter(|blocked| blocked != stored)
+}
+
+fn with_block(mut document: AccessDocument, block: Block) -> Vec<u8> {
+    let blocked = AccessDocument {
+        block: Some(block),
+        ..AccessDocument::default()
+    };
+    add_block(&mut document, &blocked);
+    document.bytes()
 }
 
 /// Adds the public access block of `newer` to `both`. A bucket without a block restricts public ACLs, too.

@@ -1,11 +1,13 @@
 //! The S3 actions that a policy can name, and the MinFS right that each action needs.
 
-use minfs_client::proto::admin::Right;
+use minfs_proto::admin::Right;
 
 /// The kind of resource to which an action applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Subject {
+pub enum Subject {
+    /// The bucket itself.
     Bucket,
+    /// An object in the bucket.
     Object,
 }
 
@@ -13,17 +15,17 @@ macro_rules! actions {
     ($($subject:ident $right:ident: $($name:ident)*;)*) => {
         /// An S3 action, such as `GetObject`. A request needs permission for one or more actions.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub(crate) enum Action {
-            $($($name,)*)*
+        pub enum Action {
+            $($(#[doc = concat!("`s3:", stringify!($name), "`.")] $name,)*)*
         }
 
         impl Action {
             /// All actions, each with its name (without `s3:`) and the kind of resource to which it applies.
-            pub(crate) const ALL: &[(Action, &str, Subject)] =
+            pub const ALL: &[(Action, &str, Subject)] =
                 &[$($((Action::$name, stringify!($name), Subject::$subject),)*)*];
 
             /// Returns the right that the MetaServers require for this action.
-            pub(crate) fn right(self) -> Right {
+            pub fn right(self) -> Right {
                 match self {
                     $($(Action::$name)|* => Right::$right,)*
                 }
@@ -49,7 +51,7 @@ actions! {
 
 /// Actions of AWS and MinIO that a policy may name, but that have no effect. They concern features that the gateway
 /// refuses anyway, or they are not limited to one bucket.
-pub(super) const WITHOUT_EFFECT: [(Subject, &str); 2] = [
+pub(crate) const WITHOUT_EFFECT: [(Subject, &str); 2] = [
     (
         Subject::Object,
         "GetObjectTorrent GetObjectVersionForReplication GetObjectVersionTorrent InitiateReplication \
@@ -68,7 +70,7 @@ pub(super) const WITHOUT_EFFECT: [(Subject, &str); 2] = [
 
 impl Action {
     /// Returns the action that MinIO checks in place of this one. It does not tell versions from objects.
-    pub(crate) fn in_minio(self) -> Self {
+    pub fn in_minio(self) -> Self {
         match self {
             Self::DeleteObjectVersionTagging => Self::DeleteObjectTagging,
             Self::GetObjectVersion => Self::GetObject,
@@ -80,7 +82,7 @@ impl Action {
     }
 
     /// Returns the least right with which some request for this action succeeds.
-    pub(crate) fn least_right(self) -> Right {
+    pub fn least_right(self) -> Right {
         match self {
             Self::PutLifecycleConfiguration | Self::PutObjectLegalHold => Right::Write,
             action => action.right(),
@@ -88,13 +90,13 @@ impl Action {
     }
 
     /// Returns the name, without `s3:`.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         Self::ALL[self as usize].1
     }
 
     /// Returns the version-specific variant of this action, such as `GetObjectVersion`, if the request names a
     /// `version`. Otherwise returns the action unchanged.
-    pub(crate) fn of_version(self, version: Option<&str>) -> Self {
+    pub fn of_version(self, version: Option<&str>) -> Self {
         match (self, version) {
             (Self::DeleteObject, Some(_)) => Self::DeleteObjectVersion,
             (Self::DeleteObjectTagging, Some(_)) => Self::DeleteObjectVersionTagging,
@@ -111,24 +113,24 @@ impl Action {
 
 /// A set of actions.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Actions(u64);
+pub(crate) struct Actions(u64);
 
 const _: () = assert!(Action::ALL.len() <= u64::BITS as usize);
 
 impl Actions {
-    pub(super) fn add(&mut self, action: Action) {
+    pub(crate) fn add(&mut self, action: Action) {
         self.0 |= 1 << action as u32;
     }
 
-    pub(super) fn has(self, action: Action) -> bool {
+    pub(crate) fn has(self, action: Action) -> bool {
         self.0 >> action as u32 & 1 == 1
     }
 
-    pub(super) fn others(self) -> Self {
+    pub(crate) fn others(self) -> Self {
         Self(!self.0)
     }
 
-    pub(super) fn iter(self) -> impl Iterator<Item = Action> {
+    pub(crate) fn iter(self) -> impl Iterator<Item = Action> {
         let all = Action::ALL.iter().map(|(action, ..)| *action);
         all.filter(move |action| self.has(*action))
     }

@@ -12,20 +12,23 @@ enum Token {
 
 /// A parsed pattern: a sequence of literal characters, wildcards and variables.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Pattern(Vec<Token>);
+pub struct Pattern(Vec<Token>);
 
 /// Selects which special syntax is recognized when a pattern is parsed.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Syntax {
-    pub(crate) wildcards: bool,
+pub struct Syntax {
+    /// Whether `*` and `?` are wildcards.
+    pub wildcards: bool,
     /// Whether `${...}` is a variable. Policies of version 2008-10-17 do not support variables.
-    pub(crate) variables: bool,
+    pub variables: bool,
 }
 
 impl Pattern {
+    /// Parses a pattern.
+    ///
     /// # Errors
     /// Fails if `text` contains an unknown or unterminated variable.
-    pub(crate) fn new(mut text: &str, syntax: Syntax) -> Result<Self, String> {
+    pub fn new(mut text: &str, syntax: Syntax) -> Result<Self, String> {
         let mut tokens = Vec::new();
         while let Some(first) = text.chars().next() {
             if let Some(rest) = text.strip_prefix("${").filter(|_| syntax.variables) {
@@ -51,13 +54,35 @@ impl Pattern {
     }
 
     /// Returns whether the pattern is plain text, without wildcards and variables.
-    pub(crate) fn is_fixed(&self) -> bool {
+    pub fn is_fixed(&self) -> bool {
         self.0.iter().all(|token| matches!(token, Token::Char(_)))
+    }
+
+    /// Returns whether the pattern matches some text that begins with `prefix`.
+    pub(crate) fn may_match_below(&self, mut prefix: &str, user: Option<&str>) -> bool {
+        for token in &self.0 {
+            let rest = match token {
+                _ if prefix.is_empty() => return true,
+                Token::Any => return true,
+                Token::Char(wanted) => prefix.strip_prefix(*wanted),
+                Token::One => prefix.strip_prefix(|_| true),
+                Token::User if user.is_some_and(|user| user.starts_with(prefix)) => return true,
+                Token::User => user.and_then(|user| prefix.strip_prefix(user)),
+            };
+            let Some(rest) = rest else { return false };
+            prefix = rest;
+        }
+        prefix.is_empty()
+    }
+
+    /// Returns whether the pattern certainly matches every text that begins with `prefix`.
+    pub(crate) fn matches_all_below(&self, prefix: &str, user: Option<&str>) -> bool {
+        self.0.last() == Some(&Token::Any) && self.matches(prefix, user)
     }
 
     /// Returns whether the pattern matches all of `text`. If `user` is `None`, a pattern that contains the user
     /// variable matches nothing.
-    pub(crate) fn matches(&self, text: &str, user: Option<&str>) -> bool {
+    pub fn matches(&self, text: &str, user: Option<&str>) -> bool {
         // `again` is the backtracking point: after a mismatch, the last `*` consumes one more character, and matching
         // resumes there.
         let mut tokens = &self.0[..];

@@ -19,24 +19,35 @@ const MAX_VALUE: usize = 4096;
 
 /// A condition key: the property of the request that a condition tests.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum ConditionKey {
+pub enum ConditionKey {
     /// A request header, with its name in lower case.
     Header(&'static str),
     /// A query parameter.
     Parameter(&'static str),
+    /// The client's address.
     SourceIp,
+    /// Whether the connection has TLS.
     SecureTransport,
+    /// The time of the request, in Unix seconds.
     Time,
+    /// The user's name.
     User,
+    /// `User` or `Anonymous`.
     PrincipalType,
+    /// Where the request has its signature.
     AuthType,
+    /// The algorithm of the signature.
     SignatureVersion,
     /// Whether the request creates an object. This is false for the requests that start a multipart upload or upload a
     /// part.
     CreatesObject,
+    /// The length of the retention that the request sets.
     RemainingRetentionDays,
+    /// The value of a tag that the request sets.
     RequestTag(String),
+    /// The names of the tags that the request sets.
     RequestTagNames,
+    /// The value of a tag that the object has.
     ExistingTag(String),
 }
 
@@ -98,15 +109,18 @@ impl ConditionKey {
 }
 
 /// The value of a condition key in a request.
-pub(crate) enum Fact {
+pub enum Fact {
     /// The values of the key. The list is empty if the request does not have the key.
     Values(Vec<String>),
-    /// The condition is checked on another request of the same multipart upload, so it must not block this request.
+    /// The condition is about other requests, such as the first one of a multipart upload. It must not block this one.
     Elsewhere,
+    /// The value is not known. The condition then holds in a `Deny`, and fails in an `Allow`.
+    Unknown,
 }
 
 impl Fact {
-    pub(crate) fn of(value: Option<impl Into<String>>) -> Self {
+    /// Returns the fact for a key with at most one value.
+    pub fn of(value: Option<impl Into<String>>) -> Self {
         Self::Values(value.map(Into::into).into_iter().collect())
     }
 }
@@ -126,8 +140,8 @@ enum Test {
 
 /// A single condition: one operator applied to one condition key.
 #[derive(Debug)]
-pub(super) struct Condition {
-    pub(super) key: ConditionKey,
+pub(crate) struct Condition {
+    pub(crate) key: ConditionKey,
     test: Test,
     is_negated: bool,
     /// Whether the condition holds when the request does not have the key.
@@ -141,7 +155,7 @@ fn number(text: &str) -> Option<f64> {
 }
 
 /// Parses an ISO 8601 time or a plain number, and returns Unix seconds.
-pub(crate) fn seconds(text: &str) -> Option<f64> {
+pub fn seconds(text: &str) -> Option<f64> {
     let format = &Iso8601::DEFAULT;
     let time = OffsetDateTime::parse(text, format)
         .or_else(|_| PrimitiveDateTime::parse(text, format).map(PrimitiveDateTime::assume_utc))
@@ -161,7 +175,7 @@ fn each<T>(values: &[String], what: &str, read: impl Fn(&str) -> Option<T>) -> R
 impl Condition {
     /// # Errors
     /// Fails if the operator, the key or a value is not supported. The message names it.
-    pub(super) fn new(operator: &str, key: &str, values: &[String], variables: bool) -> Result<Self, String> {
+    pub(crate) fn new(operator: &str, key: &str, values: &[String], variables: bool) -> Result<Self, String> {
         let unknown = || format!("MinFS does not evaluate the operator {operator}");
         let (set, name) = operator
             .split_once(':')
@@ -225,7 +239,7 @@ impl Condition {
 
     /// Returns whether the condition holds for these values of its key, or `None` if the values are too long to
     /// evaluate.
-    pub(super) fn holds(&self, values: &[String], user: Option<&str>) -> Option<bool> {
+    pub(crate) fn holds(&self, values: &[String], user: Option<&str>) -> Option<bool> {
         let compare = |value: Option<f64>, limits: &[f64], wanted: &[Ordering]| {
             let is_wanted = |limit| value.and_then(|value| value.partial_cmp(limit));
             limits
@@ -261,7 +275,7 @@ impl Condition {
 
     /// Returns whether only specific users or networks can satisfy this condition. As in AWS, a statement with such a
     /// condition does not count as public.
-    pub(super) fn keeps_strangers_out(&self) -> bool {
+    pub(crate) fn keeps_strangers_out(&self) -> bool {
         let is_narrow = |network: &IpNet| network.prefix_len() >= network.max_prefix_len() / 4;
         match (&self.key, &self.test) {
             _ if self.is_negated => false,

@@ -336,10 +336,10 @@ fn narrowed_settings_have_the_grants_of_both_times_and_the_denials_of_either() {
     let older = with(&[open(&["a", "b"])]);
     let newer = with(&[open(&["b", "c"]), denial.clone()]);
     assert_eq!(
-        crate::narrowed_access(&older, &newer),
+        crate::narrowing::narrowed_access(&older, &newer),
         Some(with(&[open(&["b"]), denial]))
     );
-    assert_eq!(crate::narrowed_access(&older, &[]), Some(Vec::new()));
-    assert_eq!(crate::narrowed_access(&older, &older), None);
-    assert_eq!(crate::narrowed_access(&[], &older), None);
+    assert_eq!(crate::narrowing::narrowed_access(&older, &[]), Some(Vec::new()));
+    assert_eq!(crate::narrowing::narrowed_access(&older, &older), None);
+    assert_eq!(crate::narrowing::narrowed_access(&[], &older), None);
 }

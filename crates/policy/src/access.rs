@@ -29,13 +29,12 @@
 //!
 //! Invariant: settings that cannot be parsed deny everything, until an administrator replaces or deletes the policy.
 //!
-//! The trade-off is that these verdicts apply only to S3. In the example, alice can still read the draft through a
-//! mount.
+//! An `Allow` applies only to S3. [`other_doors`](crate::other_doors) explains how a `Deny` binds the other clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use minfs_client::Node;
-use minfs_client::proto::objects::object_keys::acl_place;
+use minfs_proto::objects::object_keys::acl_place;
+use minfs_proto::v1::Node;
 use serde::{Deserialize, Serialize};
 
 use super::acl::{Acl, Grantee, ObjectAcl, Permission};
@@ -45,104 +44,119 @@ use super::quirks::Quirk;
 
 /// The public access block of a bucket.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Block {
-    pub(crate) block_public_acls: bool,
-    pub(crate) ignore_public_acls: bool,
-    pub(crate) block_public_policy: bool,
-    pub(crate) restrict_public_buckets: bool,
+pub struct Block {
+    /// Whether new public ACLs are refused.
+    pub block_public_acls: bool,
+    /// Whether the public grants in ACLs have no effect.
+    pub ignore_public_acls: bool,
+    /// Whether a new public policy is refused.
+    pub block_public_policy: bool,
+    /// Whether a public policy allows nothing.
+    pub restrict_public_buckets: bool,
 }
 
 /// The object ownership setting of a bucket. The variants have the same names as in S3.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Ownership {
+pub enum Ownership {
     /// The bucket's owner owns all objects, and ACLs are disabled.
     BucketOwnerEnforced,
+    /// ACLs are enabled. MinFS treats this like `ObjectWriter`.
     BucketOwnerPreferred,
+    /// ACLs are enabled.
     ObjectWriter,
 }
 
 /// The encryption configuration of a bucket.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Encryption {
+pub struct Encryption {
     /// Whether the configuration sets `AES256` (SSE-S3) as the default encryption.
-    pub(crate) has_default: bool,
+    pub has_default: bool,
     /// The `BucketKeyEnabled` flag. MinFS only stores and returns it, because it matters only for SSE-KMS.
-    pub(crate) bucket_key: Option<bool>,
+    pub bucket_key: Option<bool>,
     /// Whether the bucket allows SSE-C. `None` means that the gateway's default applies.
-    pub(crate) allows_sse_c: Option<bool>,
+    pub allows_sse_c: Option<bool>,
 }
 
 /// The access settings of a bucket, in the form that is stored as JSON in `Node::access`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct AccessDocument {
+pub struct AccessDocument {
     /// The text of the bucket policy, as the client sent it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) policy: Option<String>,
+    pub policy: Option<String>,
+    /// The ACL of the bucket.
     #[serde(skip_serializing_if = "Acl::is_private")]
-    pub(crate) acl: Acl,
+    pub acl: Acl,
+    /// The public access block, if one is set.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) block: Option<Block>,
+    pub block: Option<Block>,
     /// Whether an administrator has deleted the public access block, which is how AWS allows public ACLs.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_unblocked: bool,
+    pub is_unblocked: bool,
+    /// The ownership controls, if they are set.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) ownership: Option<Ownership>,
+    pub ownership: Option<Ownership>,
+    /// The encryption configuration, if one is set.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) encryption: Option<Encryption>,
+    pub encryption: Option<Encryption>,
+    /// The ways in which the bucket behaves as in MinIO.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) like_minio: BTreeSet<Quirk>,
+    pub like_minio: BTreeSet<Quirk>,
     /// The keys and folders that were made private, each with an increasing number (its epoch). An object ACL at such a
     /// location loses its public grants if it was set in an earlier epoch. So making a folder private does not rewrite
     /// its objects.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) closed: BTreeMap<String, u64>,
+    pub closed: BTreeMap<String, u64>,
     /// The inode of the bucket's directory. Object ACLs are bound to this inode, so that they do not apply in another
     /// bucket, which may lack the public access block. `None` if the bucket is older than state format 15; the ACLs of
     /// its objects do not include the inode.
     #[serde(skip)]
-    pub(crate) inode: Option<u64>,
+    pub inode: Option<u64>,
     /// See `Node::guards_acls`.
     #[serde(skip)]
-    pub(crate) guards_acls: bool,
+    pub guards_acls: bool,
 }
 
 /// Returns whether `key` equals `place` or lies below it. `place` is a key, a folder that ends with a slash, or the
 /// empty string for the whole bucket.
-pub(crate) fn is_in(key: &str, place: &str) -> bool {
+pub fn is_in(key: &str, place: &str) -> bool {
     key == place || (place.is_empty() || place.ends_with('/')) && key.starts_with(place)
 }
 
 impl AccessDocument {
     /// Parses the stored settings. Returns `None` if they are not in a form that this release writes.
-    pub(crate) fn of(bytes: &[u8]) -> Option<Self> {
+    pub fn of(bytes: &[u8]) -> Option<Self> {
         match bytes {
             [] => Some(Self::default()),
             json => serde_json::from_slice(json).ok(),
         }
     }
 
-    pub(crate) fn bytes(&self) -> Vec<u8> {
+    /// Returns the stored form. It is empty for the default settings.
+    pub fn bytes(&self) -> Vec<u8> {
         serde_json::to_vec(self)
             .ok()
             .filter(|json| json != b"{}")
             .unwrap_or_default()
     }
 
-    pub(crate) fn has_acls(&self) -> bool {
+    /// Returns whether ACLs have any effect in the bucket.
+    pub fn has_acls(&self) -> bool {
         self.ownership != Some(Ownership::BucketOwnerEnforced) && !self.has(Quirk::IgnoreAcls)
     }
 
-    pub(crate) fn has(&self, quirk: Quirk) -> bool {
+    /// Returns whether the bucket has this quirk.
+    pub fn has(&self, quirk: Quirk) -> bool {
         self.like_minio.contains(&quirk)
     }
 
-    pub(crate) fn block(&self) -> Block {
+    /// Returns the public access block. A bucket without one gives a block with no flag set.
+    pub fn block(&self) -> Block {
         self.block.unwrap_or_default()
     }
 
     /// Returns whether an object's public ACL counts only if an administrator of the bucket has set it.
-    pub(crate) fn needs_approval(&self) -> bool {
+    pub fn needs_approval(&self) -> bool {
         self.guards_acls
             && self
                 .block
@@ -154,7 +168,7 @@ impl AccessDocument {
     }
 
     /// Revokes the public grants in the existing ACLs of all objects at or below `place`. [`is_in`] explains `place`.
-    pub(crate) fn close(&mut self, place: &str) {
+    pub fn close(&mut self, place: &str) {
         let epoch = self.epoch().saturating_add(1);
         self.closed.retain(|closed, _| !is_in(closed, place));
         self.closed.insert(place.to_owned(), epoch);
@@ -162,7 +176,7 @@ impl AccessDocument {
 
     /// Returns the form in which an object stores this ACL. Returns `None` if there is nothing to store, because the
     /// ACL is private or ACLs are disabled.
-    pub(crate) fn for_object(&self, bucket: &str, key: &str, grants: Acl) -> Option<ObjectAcl> {
+    pub fn for_object(&self, bucket: &str, key: &str, grants: Acl) -> Option<ObjectAcl> {
         (self.has_acls() && !grants.is_private()).then(|| ObjectAcl {
             grants,
             of: self.name_of(bucket, key),
@@ -174,7 +188,7 @@ impl AccessDocument {
 
     /// Returns the effective ACL of an object. The stored ACL is ignored if it was set for another key or bucket, and
     /// it loses its public grants if the object was made private later, or if it lacks a necessary approval.
-    pub(crate) fn of_object(&self, bucket: &str, key: &str, stored: Option<&ObjectAcl>) -> Acl {
+    pub fn of_object(&self, bucket: &str, key: &str, stored: Option<&ObjectAcl>) -> Acl {
         let Some(stored) = stored.filter(|acl| self.has_acls() && acl.of == self.name_of(bucket, key)) else {
             return Acl::default();
         };
@@ -195,27 +209,32 @@ impl AccessDocument {
 /// The result of evaluating the policy and the ACLs for one action. The variants are ordered from most to least
 /// restrictive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Verdict {
+pub enum Verdict {
+    /// The action is refused, whatever rights the user has.
     Deny,
     /// The action is neither allowed nor denied, so the user's own rights decide.
     Silent,
+    /// The action is allowed, even without a right of the user.
     Allow,
 }
 
 /// The access settings of a bucket, with the policy parsed and ready for evaluation.
 #[derive(Debug, Default)]
-pub(crate) struct Access {
-    pub(crate) stored: AccessDocument,
-    pub(crate) policy: Policy,
-    pub(crate) is_unreadable: bool,
+pub struct Access {
+    /// The settings as they are stored.
+    pub stored: AccessDocument,
+    /// The parsed policy. It has no statement if the bucket has no policy.
+    pub policy: Policy,
+    /// Whether the stored settings cannot be parsed.
+    pub is_unreadable: bool,
     /// Whether all `Allow` statements are disabled, because the policy is public and the bucket has
     /// `RestrictPublicBuckets`.
-    pub(crate) is_restricted: bool,
+    pub is_restricted: bool,
 }
 
 impl Access {
     /// Reads the access settings from the directory of a bucket.
-    pub(crate) fn of_bucket(bucket: &Node) -> Self {
+    pub fn of_bucket(bucket: &Node) -> Self {
         let mut access = Self::of(&bucket.access);
         access.stored.inode = bucket.created.map(|_| bucket.inode);
         access.stored.guards_acls = bucket.guards_acls;
@@ -223,7 +242,7 @@ impl Access {
     }
 
     /// Parses the access settings from the bytes in `Node::access`.
-    pub(crate) fn of(bytes: &[u8]) -> Self {
+    pub fn of(bytes: &[u8]) -> Self {
         let read = AccessDocument::of(bytes).and_then(|stored| {
             let policy = stored.policy.as_deref().map(|text| Policy::new(text, None));
             let policy = policy.transpose().ok()?.unwrap_or_default();
@@ -241,7 +260,7 @@ impl Access {
     }
 
     /// Returns the verdict for one action. `object` is the ACL of the addressed object, if that object was found.
-    pub(crate) fn decide(&self, question: &Question<'_>, object: Option<&Acl>) -> Verdict {
+    pub fn decide(&self, question: &Question<'_>, object: Option<&Acl>) -> Verdict {
         let is_like_minio = self.stored.has(Quirk::AnonymousPolicy);
         let policy_says = |allows| {
             if !is_like_minio {
@@ -269,28 +288,29 @@ impl Access {
         }
     }
 
-    pub(crate) fn gives(&self, acl: &Acl, user: Option<&str>, wanted: Permission) -> bool {
+    /// Returns whether `acl` gives `wanted` to `user` under the settings of this bucket.
+    pub fn gives(&self, acl: &Acl, user: Option<&str>, wanted: Permission) -> bool {
         self.stored.has_acls() && acl.gives(user, wanted, !self.stored.block().ignore_public_acls)
     }
 
     /// Returns whether the ACL of the bucket allows `user` to perform `action`.
-    pub(crate) fn bucket_gives(&self, user: Option<&str>, action: Action) -> bool {
+    pub fn bucket_gives(&self, user: Option<&str>, action: Action) -> bool {
         Permission::at_bucket(action).is_some_and(|wanted| self.gives(&self.stored.acl, user, wanted))
     }
 
     /// Whether the tags of an object can change the verdict.
-    pub(crate) fn looks_at_tags(&self, action: Action) -> bool {
+    pub fn looks_at_tags(&self, action: Action) -> bool {
         self.policy.looks_at_objects(action)
             || self.stored.has(Quirk::AnonymousPolicy) && self.policy.looks_at_objects(action.in_minio())
     }
 
     /// Returns whether the ACL of an object could allow `action`.
-    pub(crate) fn looks_at_acl(&self, action: Action) -> bool {
+    pub fn looks_at_acl(&self, action: Action) -> bool {
         self.stored.has_acls() && Permission::at_object(action).is_some()
     }
 
     /// Returns whether the settings may allow an unsigned request to change anything.
-    pub(crate) fn lets_strangers_write(&self) -> bool {
+    pub fn lets_strangers_write(&self) -> bool {
         let mut statements = self.policy.statements.iter();
         let mut grants = self.stored.acl.0.iter();
         statements.any(|statement| statement.is_for_everybody() && statement.changes())
@@ -300,7 +320,7 @@ impl Access {
     }
 
     /// Returns whether the policy or the bucket's ACL is public. `GetBucketPolicyStatus` reports this value.
-    pub(crate) fn is_public(&self) -> bool {
+    pub fn is_public(&self) -> bool {
         self.policy.is_public() || self.stored.has_acls() && self.stored.acl.is_public()
     }
 }

@@ -1,0 +1,108 @@
+"""A bucket policy and an ACL give no more through `minfs`, a mount or a restore than through S3."""
+
+import json
+import os
+import unittest
+
+import sites
+from sites import servers
+
+
+def denial(action, keys, **more):
+    return {"Effect": "Deny", "Principal": "*", "Action": action, "Resource": f"arn:aws:s3:::files{keys}"} | more
+
+
+class Doors(unittest.TestCase):
+    def start(self, *options):
+        site = sites.Server(*options)
+        self.addCleanup(site.kill)
+        return site
+
+    def setUp(self):
+        self.site = self.start("--bucket", "files")
+        self.s3 = self.site.s3
+        self.site.add_user("anna", "write /files")
+        token = self.site.json("user", "token", "anna")["token"]
+        self.anna = servers.Servers()
+        self.anna.options = [*self.site.options, "--token-file", servers.local_tree({"token": token}) / "token"]
+
+    def set_policy(self, *statements):
+        self.s3.put_bucket_policy(Bucket="files", Policy=json.dumps({"Version": "2012-10-17", "Statement": statements}))
+
+    def is_public(self, key, bucket="files", site=None):
+        stranger = sites.client("s3", (site or self.site).endpoint)
+        return sites.code_of(stranger.get_object, Bucket=bucket, Key=key) is None
+
+    def test_a_deny_binds_the_command_and_a_running_mount(self):
+        self.site.fill("/files", {"secret/a": "secret", "kept/a": "kept", "open/a": "open"})
+        self.s3.put_object(Bucket="files", Key="secret/tagged", Body=b"secret", Metadata={"word": "hidden"})
+        top = sites.mount(self, self.anna) / "files"
+        self.assertEqual((top / "secret/a").read_text(), "secret")
+        (top / "kept/queued").write_text("queued")
+        self.set_policy(denial("s3:GetObject", "/secret/*"), denial("s3:DeleteObject", "/kept/*"))
+
+        for command in (["cat", "/files/secret/a"], ["rm", "-r", "/files/kept"], ["mv", "/files/secret", "/files/other"]):
+            self.assertIn(b"the policy of the bucket /files denies", self.anna.attempt(*command).stderr, command)
+        self.assertNotIn(b"hidden", self.anna.minfs("--json", "ls", "/files/secret"))
+        self.assertRaises(PermissionError, (top / "secret/a").read_text)
+        self.assertRaises(PermissionError, (top / "kept/queued").unlink)
+        (top / "kept/new").write_text("new")
+        (top / "open/a").unlink()
+        self.assertEqual(sorted(os.listdir(top / "kept")), ["a", "new", "queued"])
+        self.assertEqual(self.site.minfs("cat", "/files/secret/a"), b"secret")
+
+    def test_the_common_policies_leave_mounts_alone(self):
+        self.site.add_user("bert")
+        self.set_policy(
+            denial("s3:*", "*", Condition={"Bool": {"aws:SecureTransport": "false"}}),
+            denial("s3:PutObject", "/*", Condition={"Null": {"s3:x-amz-server-side-encryption": "true"}}),
+            denial(["s3:PutBucketPolicy", "s3:PutObjectAcl"], "*"),
+            denial("s3:*", "*", Principal={"AWS": "bert"}),
+        )
+        top = sites.mount(self, self.anna) / "files"
+        (top / "a").write_text("text")
+        (top / "a").rename(top / "b")
+        self.assertEqual(self.anna.minfs("cat", "/files/b"), b"text")
+        (top / "b").unlink()
+
+    def test_a_folder_that_a_writer_restores_is_private(self):
+        for restorer, expected in ((self.site, True), (self.anna, False)):
+            self.s3.put_object(Bucket="files", Key="a/b/c", Body=b"text", ACL="public-read")
+            self.site.minfs("rm", "-r", "/files/a")
+            restorer.minfs("restore", "--yes", "/files/a")
+            self.assertEqual(self.is_public("a/b/c"), expected)
+        self.s3.put_object_acl(Bucket="files", Key="a/b/c", ACL="public-read")
+        self.assertTrue(self.is_public("a/b/c"))
+
+    def test_a_new_bucket_is_private_at_a_path_that_was_public(self):
+        for ending in (["rm", "-r", "/site"], ["mv", "/site", "/former"]):
+            self.site.fill("/site", {"a": "old"})
+            self.site.minfs("public", "--on", "/site")
+            self.site.minfs(*ending)
+            self.site.fill("/site", {"a": "new"})
+            self.assertFalse(self.site.json("public", "/site/a")["read"], ending)
+
+    def test_an_older_backup_does_not_open_what_was_closed_or_deleted(self):
+        place = servers.local_tree({})
+        self.s3.put_object(Bucket="files", Key="a", Body=b"text", ACL="public-read")
+        self.s3.create_bucket(Bucket="gone")
+        self.s3.put_object(Bucket="gone", Key="a", Body=b"text")
+        self.site.minfs("public", "--on", "/gone")
+        older = self.site.json("backup", "create", place)["name"]
+        self.s3.put_object_acl(Bucket="files", Key="a", ACL="private")
+        self.site.minfs("rm", "-r", "/gone")
+        self.site.minfs("backup", "create", place)
+
+        restored = self.start("--restore", place / older)
+        self.assertEqual([self.is_public("a", bucket, restored) for bucket in ("files", "gone")], [False, False])
+        restored.s3.put_public_access_block(Bucket="files", PublicAccessBlockConfiguration={"BlockPublicAcls": True})
+        self.assertTrue(self.is_public("a", site=restored))
+
+    def test_an_unencrypted_backup_does_not_pass_for_an_encrypted_one(self):
+        place, key = servers.local_tree({}), servers.local_tree({"key": "correct horse"}) / "key"
+        self.site.put("/files/a", "text")
+        name = self.site.json("backup", "create", place)["name"]
+        target = servers.local_tree({})
+        self.assertIn(b"is not encrypted", self.site.attempt("backup", "extract", "--key-file", key, place, "/files", target / "a").stderr)
+        self.assertFalse((target / "a").exists())
+        self.site.minfs("backup", "extract", "--key-file", key, place / name, "/files", target / "a")
