@@ -1,8 +1,10 @@
 """A bucket policy and an ACL give no more through `minfs`, a mount or a restore than through S3."""
 
+import contextlib
 import json
 import os
 import unittest
+from unittest import mock
 
 import sites
 from sites import servers
@@ -22,9 +24,10 @@ class Doors(unittest.TestCase):
         self.site = self.start("--bucket", "files")
         self.s3 = self.site.s3
         self.site.add_user("anna", "write /files")
-        token = self.site.json("user", "token", "anna")["token"]
-        self.anna = servers.Servers()
-        self.anna.options = [*self.site.options, "--token-file", servers.local_tree({"token": token}) / "token"]
+        self.token = self.site.minfs("user", "token", "anna").decode().strip()
+
+    def as_anna(self):
+        return mock.patch.dict(servers.ENVIRONMENT, MINFS_TOKEN=self.token)
 
     def set_policy(self, *statements):
         self.s3.put_bucket_policy(Bucket="files", Policy=json.dumps({"Version": "2012-10-17", "Statement": statements}))
@@ -36,14 +39,16 @@ class Doors(unittest.TestCase):
     def test_a_deny_binds_the_command_and_a_running_mount(self):
         self.site.fill("/files", {"secret/a": "secret", "kept/a": "kept", "open/a": "open"})
         self.s3.put_object(Bucket="files", Key="secret/tagged", Body=b"secret", Metadata={"word": "hidden"})
-        top = sites.mount(self, self.anna) / "files"
+        with self.as_anna():
+            top = sites.mount(self, self.site) / "files"
         self.assertEqual((top / "secret/a").read_text(), "secret")
         (top / "kept/queued").write_text("queued")
         self.set_policy(denial("s3:GetObject", "/secret/*"), denial("s3:DeleteObject", "/kept/*"))
 
-        for command in (["cat", "/files/secret/a"], ["rm", "-r", "/files/kept"], ["mv", "/files/secret", "/files/other"]):
-            self.assertIn(b"the policy of the bucket /files denies", self.anna.attempt(*command).stderr, command)
-        self.assertNotIn(b"hidden", self.anna.minfs("--json", "ls", "/files/secret"))
+        with self.as_anna():
+            for command in (["cat", "/files/secret/a"], ["rm", "-r", "/files/kept"], ["mv", "/files/secret", "/files/other"]):
+                self.assertIn(b"the policy of the bucket /files denies", self.site.attempt(*command).stderr, command)
+            self.assertNotIn(b"hidden", self.site.minfs("--json", "ls", "/files/secret"))
         self.assertRaises(PermissionError, (top / "secret/a").read_text)
         self.assertRaises(PermissionError, (top / "kept/queued").unlink)
         (top / "kept/new").write_text("new")
@@ -59,17 +64,19 @@ class Doors(unittest.TestCase):
             denial(["s3:PutBucketPolicy", "s3:PutObjectAcl"], "*"),
             denial("s3:*", "*", Principal={"AWS": "bert"}),
         )
-        top = sites.mount(self, self.anna) / "files"
+        with self.as_anna():
+            top = sites.mount(self, self.site) / "files"
         (top / "a").write_text("text")
         (top / "a").rename(top / "b")
-        self.assertEqual(self.anna.minfs("cat", "/files/b"), b"text")
+        self.assertEqual((top / "b").read_text(), "text")
         (top / "b").unlink()
 
     def test_a_folder_that_a_writer_restores_is_private(self):
-        for restorer, expected in ((self.site, True), (self.anna, False)):
+        for restorer, expected in ((contextlib.nullcontext, True), (self.as_anna, False)):
             self.s3.put_object(Bucket="files", Key="a/b/c", Body=b"text", ACL="public-read")
             self.site.minfs("rm", "-r", "/files/a")
-            restorer.minfs("restore", "--yes", "/files/a")
+            with restorer():
+                self.site.minfs("restore", "/files/a")
             self.assertEqual(self.is_public("a/b/c"), expected)
         self.s3.put_object_acl(Bucket="files", Key="a/b/c", ACL="public-read")
         self.assertTrue(self.is_public("a/b/c"))

@@ -119,7 +119,7 @@ def test_a_deny_binds_all_but_an_administrator_can_mend_it(bucket):
     assert ([one["Key"] for one in answer["Errors"]], [one["Key"] for one in answer["Deleted"]]) == (["kept/a"], ["b"])
     denied(S3.list_objects, Bucket=bucket)
     denied(CARL.delete_bucket_policy, Bucket=bucket)
-    assert minfs("cat", f"/{bucket}/kept/a") == "content", "a policy binds only S3"
+    assert minfs("cat", f"/{bucket}/kept/a") == "content", "outside S3, no policy binds an administrator"
     S3.delete_bucket_policy(Bucket=bucket)
     assert keys(bucket)[0] == ["kept/a"]
     denied(CARL.put_bucket_policy, Bucket=bucket, Policy=json.dumps({"Statement": statement(bucket, "GetObject")}))
