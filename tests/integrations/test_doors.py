@@ -85,9 +85,11 @@ class Doors(unittest.TestCase):
         for ending in (["rm", "-r", "/site"], ["mv", "/site", "/former"]):
             self.site.fill("/site", {"a": "old"})
             self.site.minfs("public", "--on", "/site")
+            self.site.fill("/staging", {"a": "new"})
+            servers.until("the gateway knows the policy", lambda: self.is_public("a", "site"))
             self.site.minfs(*ending)
-            self.site.fill("/site", {"a": "new"})
-            self.assertFalse(self.site.json("public", "/site/a")["read"], ending)
+            self.site.minfs("mv", "/staging", "/site")
+            self.assertFalse(self.is_public("a", "site"), ending)
 
     def test_an_older_backup_does_not_open_what_was_closed_or_deleted(self):
         place = servers.local_tree({})

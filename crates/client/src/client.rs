@@ -84,6 +84,8 @@ pub struct Client {
     snapshot_of: Option<u64>,
     /// Encoded extra rights that a bucket policy or ACL grants. Set by [`Client::with_rights_by_policy`].
     by_policy: Vec<MetadataValue<Binary>>,
+    /// The encoded buckets from which the rights in `by_policy` come.
+    judged_buckets: Vec<MetadataValue<Binary>>,
     /// The directory that contains an S3 gateway's buckets. Set by [`Client::judged_by_key`].
     by_key: Option<MetadataValue<Binary>>,
     /// Encoded grants that restrict the user's rights. Set by [`Client::within`].
@@ -158,6 +160,7 @@ impl Client {
             acts_for: None,
             snapshot_of: None,
             by_policy: Vec::new(),
+            judged_buckets: Vec::new(),
             by_key: None,
             within: None,
             is_linearizable: false,
@@ -291,11 +294,19 @@ impl Client {
 
     /// Returns a client for a gateway that adds `grants` to the user's own rights, because a bucket's policy or ACL
     /// allows the request. The extra rights do not apply to paths reached through a symbolic link. The servers accept
-    /// at most two grants.
-    pub fn with_rights_by_policy(&self, grants: &[Grant]) -> Self {
-        let value = |grant: &Grant| MetadataValue::from_bytes(&grant.encode_to_vec());
+    /// at most two grants. A grant with the inode of its bucket does not apply to another directory at its path.
+    pub fn with_rights_by_policy(&self, grants: &[(Grant, Option<u64>)]) -> Self {
+        let value = |(grant, _): &(Grant, _)| MetadataValue::from_bytes(&grant.encode_to_vec());
+        let bucket = |(grant, inode): &(Grant, Option<u64>)| {
+            let bucket = minfs_proto::raft::JudgedBucket {
+                path: grant.path.clone(),
+                inode: (*inode)?,
+            };
+            Some(MetadataValue::from_bytes(&bucket.encode_to_vec()))
+        };
         Self {
             by_policy: grants.iter().map(value).collect(),
+            judged_buckets: grants.iter().filter_map(bucket).collect(),
             ..self.clone()
         }
     }
@@ -403,6 +414,9 @@ impl Client {
             }
             for grant in &self.by_policy {
                 headers.append_bin(metadata::BY_POLICY, grant.clone());
+            }
+            for bucket in &self.judged_buckets {
+                headers.append_bin(metadata::JUDGED_BUCKET, bucket.clone());
             }
             if let Some(grants) = &self.within {
                 headers.insert_bin(metadata::WITHIN, grants.clone());

@@ -132,12 +132,14 @@ pub fn fit_to_format(op: &mut Op, format: u32) {
     }
 }
 
-/// Removes the limits of `subject` that `format` does not know. They have no effect in that format.
+/// Removes the limits of `subject` that `format` does not know.
 pub fn fit_subject_to_format(subject: &mut Subject, format: u32) {
     if let Subject::User(credential) = subject
         && format < formats::WITH_DENIALS
     {
-        credential.limits.retain(|limit| *limit != Limit::Untrusted);
+        credential
+            .limits
+            .retain(|limit| !matches!(limit, Limit::Untrusted | Limit::Bucket(..)));
     }
 }
 

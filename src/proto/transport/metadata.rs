@@ -96,6 +96,10 @@ pub const ANONYMOUS: &str = "(anonymous)";
 /// policy or an ACL gives to this request. The grant does not apply to paths reached through a symbolic link.
 pub const BY_POLICY: &str = "minfs-by-policy-bin";
 
+/// Sent by a gateway with a [`JudgedBucket`](crate::raft::JudgedBucket) for each [`BY_POLICY`] grant that comes from the
+/// settings of an existing bucket.
+pub const JUDGED_BUCKET: &str = "minfs-judged-bucket-bin";
+
 /// The maximum number of [`BY_POLICY`] grants in a request. A copy needs two: one for its source and one for its
 /// destination.
 pub const MAX_BY_POLICY: usize = 2;

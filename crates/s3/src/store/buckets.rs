@@ -124,7 +124,7 @@ pub(crate) async fn create_bucket(
         created = session.client().change_all(steps).await;
     }
     if let (Ok(_), Some(then)) = (&created, then) {
-        let session = session.with(vec![(path, Right::Administer)]);
+        let session = session.with(vec![(path, Right::Administer, None)]);
         created = session.client().change_all(vec![then]).await;
     }
     session.store.forget_bucket(bucket);

@@ -56,8 +56,9 @@ type OfUser = (Arc<Files>, Arc<Semaphore>);
 /// The rights to which an access key is restricted. `None` means all rights of the key's user.
 pub(crate) type Scope = Option<Arc<Grants>>;
 
-/// Rights that a policy or an ACL gives for one request, each at the directory of a bucket.
-pub(crate) type ByPolicy = Vec<(String, Right)>;
+/// Rights that a policy or an ACL gives for one request, each at the directory of a bucket. The inode of
+/// that directory is given if the right comes from its cached settings.
+pub(crate) type ByPolicy = Vec<(String, Right, Option<u64>)>;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -194,9 +195,12 @@ impl Session {
         }
         let by_policy = [self.by_policy.clone(), more].concat();
         let new = || {
-            let grants = by_policy.iter().map(|(path, right)| Grant {
-                path: path.clone(),
-                right: (*right).into(),
+            let grants = by_policy.iter().map(|(path, right, inode)| {
+                let grant = Grant {
+                    path: path.clone(),
+                    right: (*right).into(),
+                };
+                (grant, *inode)
             });
             let client = self.client().with_rights_by_policy(&Vec::from_iter(grants));
             self.files.with_client(client)

@@ -3,6 +3,7 @@
 
 use minfs_proto::admin as pb;
 use minfs_proto::admin::user_change::Change as P;
+use minfs_proto::ids::InodeId;
 use minfs_proto::path::CleanPath;
 use minfs_proto::raft::{self, limit};
 
@@ -124,6 +125,10 @@ pub(super) fn subject_to_proto(subject: &Subject) -> Option<raft::Subject> {
             Limit::Session(session) => limit::Limit::Session(session.clone()),
             Limit::ReadOnly => limit::Limit::ReadOnly(true),
             Limit::Untrusted => limit::Limit::Untrusted(true),
+            Limit::Bucket(path, inode) => limit::Limit::Bucket(raft::JudgedBucket {
+                path: path.to_string(),
+                inode: inode.0,
+            }),
             Limit::Until(ms) => limit::Limit::UntilMs(*ms),
             Limit::ByKey(path) => limit::Limit::ByKey(path.to_string()),
             Limit::Within(grants) => limit::Limit::Within(raft::Within {
@@ -178,6 +183,7 @@ pub(super) fn subject_from_proto(subject: Option<raft::Subject>) -> Result<Subje
         Some(limit::Limit::Session(session)) => Ok(Limit::Session(session)),
         Some(limit::Limit::ReadOnly(_)) => Ok(Limit::ReadOnly),
         Some(limit::Limit::Untrusted(_)) => Ok(Limit::Untrusted),
+        Some(limit::Limit::Bucket(bucket)) => Ok(Limit::Bucket(path(&bucket.path)?, InodeId(bucket.inode))),
         Some(limit::Limit::UntilMs(ms)) => Ok(Limit::Until(ms)),
         Some(limit::Limit::ByKey(root)) => Ok(Limit::ByKey(path(&root)?)),
         Some(limit::Limit::Within(within)) => decode_all(&within.grants, grant_from_proto).map(Limit::Within),

@@ -5,9 +5,13 @@
 //! other sender they can only restrict rights.
 
 use minfs_proto::admin::{Grant, User};
+use minfs_proto::ids::InodeId;
 use minfs_proto::limits::MAX_GRANTS;
 use minfs_proto::path::CleanPath;
-use minfs_proto::transport::metadata::{ANONYMOUS, BY_KEY, BY_POLICY, MAX_BY_POLICY, USER, WITHIN};
+use minfs_proto::raft::JudgedBucket;
+use minfs_proto::transport::metadata::{
+    ANONYMOUS, BY_KEY, BY_POLICY, JUDGED_BUCKET, MAX_BY_POLICY, USER, WITHIN,
+};
 use minfs_state::domain::command::{Credential, Limit, Subject};
 use minfs_state::domain::state::Right;
 use minfs_state::encoding::grant_from_proto;
@@ -20,6 +24,8 @@ use crate::gateway::call::header;
 /// The extra rights and restrictions in the headers of one request.
 pub(crate) struct ByPolicy {
     grants: Vec<(CleanPath, Right)>,
+    /// The buckets from which `grants` come, from the header [`JUDGED_BUCKET`].
+    judged: Vec<Limit>,
     /// The directory that contains the buckets, from the header [`BY_KEY`].
     buckets: Option<CleanPath>,
     /// The grants or the session to which the request is restricted, from the header [`WITHIN`].
@@ -36,7 +42,7 @@ impl ByPolicy {
     pub fn of(headers: &mut HeaderMap, is_from_gateway: bool, may_name_session: bool) -> Self {
         let mut sent = HeaderMap::new();
         for (name, value) in &*headers {
-            if [BY_POLICY, BY_KEY, WITHIN].contains(&name.as_str()) {
+            if [BY_POLICY, BY_KEY, JUDGED_BUCKET, WITHIN].contains(&name.as_str()) {
                 sent.append(name, value.clone());
             }
         }
@@ -44,6 +50,7 @@ impl ByPolicy {
         if sent.is_empty() {
             return ByPolicy {
                 grants: Vec::new(),
+                judged: Vec::new(),
                 buckets: None,
                 within: None,
                 is_anonymous,
@@ -59,6 +66,17 @@ impl ByPolicy {
             .filter_map(|value| {
                 let grant = Grant::decode(value.to_bytes().ok()?).ok()?;
                 grant_from_proto(&grant).ok()
+            });
+        let judged = sent
+            .get_all_bin(JUDGED_BUCKET)
+            .into_iter()
+            .take(MAX_BY_POLICY)
+            .filter_map(|value| {
+                let bucket = JudgedBucket::decode(value.to_bytes().ok()?).ok()?;
+                Some(Limit::Bucket(
+                    CleanPath::parse(&bucket.path).ok()?,
+                    InodeId(bucket.inode),
+                ))
             });
         let within = sent.get_bin(WITHIN).map(|value| {
             let user = value.to_bytes().ok().and_then(|bytes| User::decode(bytes).ok());
@@ -81,6 +99,7 @@ impl ByPolicy {
         ByPolicy {
             within,
             grants: grants.collect(),
+            judged: judged.collect(),
             buckets: buckets.and_then(|root| CleanPath::parse(str::from_utf8(&root).ok()?).ok()),
             is_anonymous,
             is_from_gateway,
@@ -114,6 +133,7 @@ impl ByPolicy {
                 credential.limits.push(Limit::Untrusted);
             }
             credential.limits.extend(self.buckets.map(Limit::ByKey));
+            credential.limits.extend(self.judged);
             credential.limits.extend(self.within);
         }
     }

@@ -284,7 +284,7 @@ impl InBucket<'_> {
         let grant = actions
             .map(Action::right)
             .max()
-            .map(|right| (own.session.bucket_path(self.name), right));
+            .map(|right| (own.session.bucket_path(self.name), right, self.settings.inode));
         Call {
             session: own.session.with(Vec::from_iter(grant)),
             ..own.clone()

@@ -305,7 +305,7 @@ async fn erase_with_trace(
     });
     let steps = vec![erase.clone(), create, delete(&path, false)];
     Ok(session
-        .with(vec![(path, Right::Write)])
+        .with(vec![(path, Right::Write, None)])
         .client()
         .change_all(steps)
         .await

@@ -136,7 +136,12 @@ async fn granted(session: &Session, right: Right) -> Result<Option<Vec<String>>>
     let all = own
         .into_iter()
         .map(|grant| (grant.path.clone(), grant.right()))
-        .chain(session.by_policy.clone());
+        .chain(
+            session
+                .by_policy
+                .iter()
+                .map(|(path, right, _)| (path.clone(), *right)),
+        );
     Ok(Some(
         all.filter(|(_, has)| *has >= right)
             .map(|(path, _)| path)

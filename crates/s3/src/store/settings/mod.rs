@@ -56,6 +56,8 @@ pub(crate) struct BucketSettings {
     pub(crate) lifecycle: Option<RawRules>,
     pub(crate) tags: Option<BTreeMap<String, String>>,
     pub(crate) access: Access,
+    /// The inode of the bucket's directory. `None` in the default settings.
+    pub(crate) inode: Option<u64>,
     pub(crate) has_object_lock: bool,
     pub(crate) sends_events: bool,
     /// Whether the cluster requires encryption at rest.
@@ -91,6 +93,7 @@ impl BucketSettings {
             lifecycle: setting(node, bucket_attributes::LIFECYCLE).and_then(PackedRules::unpack),
             tags: setting(node, bucket_attributes::TAGS),
             access: Access::of_bucket(node),
+            inode: Some(node.inode),
             sends_events: node.extended.contains_key(bucket_attributes::NOTIFICATION),
             has_object_lock: node.bucket_lock.is_some(),
             requires_encryption: node.encryption_required,

@@ -150,7 +150,7 @@ impl Access {
                 Limit::Until(until_ms) if now_ms >= *until_ms => {
                     return refused(format!("the token of {name} has expired"));
                 }
-                Limit::Until(_) | Limit::Session(_) | Limit::Untrusted => {}
+                Limit::Until(_) | Limit::Session(_) | Limit::Untrusted | Limit::Bucket(..) => {}
                 Limit::ReadOnly => user.grants.values_mut().for_each(|right| *right = Right::Read),
                 Limit::Below(path) => intersect(&mut user, &[(path.clone(), Right::Administer)]),
                 Limit::ByKey(root) => buckets = Some(root),
@@ -175,6 +175,9 @@ impl Access {
         };
         let own = (!by_policy.is_empty()).then(|| access(user.clone(), None));
         for (path, right) in by_policy {
+            if is_replaced(tables, path, limits)? {
+                continue;
+            }
             let has = user.grants.entry(path.to_string()).or_insert(*right);
             *has = (*right).max(*has);
         }
@@ -266,6 +269,19 @@ impl Access {
             Need::Right(needed) => *right >= needed && is_below(path, at),
         })
     }
+}
+
+/// Returns whether the directory at `path` is another one than the bucket that a [`Limit::Bucket`] in `limits` names.
+fn is_replaced<T: ReadTables>(tables: &T, path: &CleanPath, limits: &[Limit]) -> Result<bool, T::Error> {
+    let judged = limits.iter().find_map(|limit| match limit {
+        Limit::Bucket(own, inode) if own == path => Some(*inode),
+        _ => None,
+    });
+    let Some(judged) = judged else {
+        return Ok(false);
+    };
+    let (found, rest) = denials::descend(tables, InodeId::ROOT, path.as_str().trim_start_matches('/'), true)?;
+    Ok(rest.is_empty() && found != judged)
 }
 
 /// Returns the record of the initial user `admin`, who may do everything.

@@ -1,5 +1,6 @@
 //! Defines the identity and the credential of the caller who requests a command.
 
+use minfs_proto::ids::InodeId;
 use minfs_proto::path::CleanPath;
 
 use crate::domain::state::Right;
@@ -76,6 +77,9 @@ pub enum Limit {
     /// Accompanies a [`Limit::ByKey`] whose sender is no gateway of the cluster. So the sender is not trusted to have
     /// evaluated any bucket policy.
     Untrusted,
+    /// Ends the right that a policy gives at this path if another directory than this one is there. The gateway may have
+    /// evaluated the cached policy of a bucket that has since been renamed or deleted.
+    Bucket(CleanPath, InodeId),
     /// Allows only what at least one of these grants allows.
     Within(Vec<(CleanPath, Right)>),
     /// Allows what the rules of single sign-on give to this session. See

@@ -56,7 +56,9 @@ fn owner(subject: &Subject, is_renewable: bool) -> (&str, u64) {
             Limit::Session(session) => digest.update(session.as_bytes()),
             Limit::ReadOnly => digest.update(b"r"),
             Limit::Untrusted => digest.update(b"u"),
-            Limit::Below(path) | Limit::ByKey(path) => digest.update(path.as_str().as_bytes()),
+            Limit::Below(path) | Limit::ByKey(path) | Limit::Bucket(path, _) => {
+                digest.update(path.as_str().as_bytes())
+            }
             Limit::Within(grants) => grants.iter().for_each(|(path, right)| {
                 digest.update(path.as_str().as_bytes());
                 digest.update(&[0, *right as u8]);

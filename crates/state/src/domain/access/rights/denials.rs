@@ -85,6 +85,7 @@ impl Access {
         } else {
             (directory, name)
         };
+        // Each directory on a relative path may be a bucket.
         let (directory, name) = descend(tables, directory, name, entry.is_none() && reach != Reach::Entry)?;
         let is_directory = entry.map_or(name.is_empty(), Entry::is_directory);
         let question = Question {
@@ -229,9 +230,9 @@ impl Question<'_> {
     }
 }
 
-/// Follows the directories of `path` as far as they exist, because each of them may be a bucket. The last name is followed
+/// Follows the directories of `path` as far as they exist. The last name is followed
 /// only if `enters_last` is set. Returns the last directory, and the rest of the path.
-fn descend<'p, T: ReadTables>(
+pub(super) fn descend<'p, T: ReadTables>(
     tables: &T,
     mut directory: InodeId,
     mut path: &'p str,

@@ -285,6 +285,15 @@ fn the_encoding_of_renames_and_clock_corrections_does_not_change() {
     assert_eq!(codec::encode_directory(&directory), golden, "{BUMP}");
     assert_eq!(codec::decode_directory(golden).unwrap(), directory);
 
+    let directory = Directory {
+        unapproved: Stamp(3),
+        ..Directory::new(InodeId(1), "", 0)
+    };
+    // 75 unapproved
+    let golden = b"\x08\x01\xd9\x04\x03\0\0\0\0\0\0\0";
+    assert_eq!(codec::encode_directory(&directory), golden, "{BUMP}");
+    assert_eq!(codec::decode_directory(golden).unwrap(), directory);
+
     let correction = minfs_proto::v1::ClockCorrection {
         from_ms: 5,
         first: 6,

@@ -591,6 +591,13 @@ fn the_new_fields_keep_their_bytes() {
         (bring("/f", Stamp(5), Purpose::Undelete), Subject::Anyone),
         (write(&file, None, true, true), Subject::Anyone),
         (mkdir("/d"), user("anna", vec![Limit::ByKey(path("/"))])),
+        (
+            mkdir("/d"),
+            user(
+                "anna",
+                vec![Limit::Untrusted, Limit::Bucket(path("/b"), InodeId(7))],
+            ),
+        ),
     ] {
         let mut command = at(1, op);
         command.caller.subject = subject;
