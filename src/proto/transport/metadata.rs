@@ -96,12 +96,17 @@ pub const ANONYMOUS: &str = "(anonymous)";
 /// policy or an ACL gives to this request. The grant does not apply to paths reached through a symbolic link.
 pub const BY_POLICY: &str = "minfs-by-policy-bin";
 
+/// Sent by a gateway with a [`JudgedBucket`](crate::raft::JudgedBucket) for each [`BY_POLICY`] grant that comes from the
+/// settings of an existing bucket.
+pub const JUDGED_BUCKET: &str = "minfs-judged-bucket-bin";
+
 /// The maximum number of [`BY_POLICY`] grants in a request. A copy needs two: one for its source and one for its
 /// destination.
 pub const MAX_BY_POLICY: usize = 2;
 
 /// Sent by an S3 gateway, with the directory that contains its buckets. The gateway has checked policies against the
-/// object key alone, so the server must not follow a symbolic link into a bucket whose policy contains a `Deny`.
+/// object key alone, so the server must not follow a symbolic link into a bucket whose policy contains a `Deny`. A
+/// request without this header is bound by each `Deny` in the MetaServers.
 pub const BY_KEY: &str = "minfs-by-key-bin";
 
 /// Marks a stream of append requests between MetaServers that carries only heartbeats. Its responses say nothing about

@@ -6,7 +6,7 @@
 //! | allow all actions of the request | The request gets the right that those actions need, in that bucket. |
 //! | do neither | The request runs with the user's own rights. An unsigned request is refused. |
 //!
-//! The MetaServers then check each call against those rights, as they do for any client. The crate's `policy` module
+//! The MetaServers then check each call against those rights, as they do for any client. The crate `minfs-policy`
 //! explains how a single action is evaluated.
 //!
 //! Invariant: a handler can get a session for the cluster only from this module, so it cannot skip the authorization.
@@ -284,7 +284,7 @@ impl InBucket<'_> {
         let grant = actions
             .map(Action::right)
             .max()
-            .map(|right| (own.session.bucket_path(self.name), right));
+            .map(|right| (own.session.bucket_path(self.name), right, self.settings.inode));
         Call {
             session: own.session.with(Vec::from_iter(grant)),
             ..own.clone()

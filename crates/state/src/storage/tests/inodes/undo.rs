@@ -397,7 +397,7 @@ fn no_link_leads_a_gateway_past_a_deny() {
         assert_eq!(
             rig.size_at(keys[0], Stamp::PRESENT),
             Ok(1),
-            "policies bind only S3"
+            "a link hides nothing from the MetaServers"
         );
     }
 }
@@ -592,6 +592,13 @@ fn the_new_fields_keep_their_bytes() {
         (bring("/f", Stamp(5), Purpose::Undelete), Subject::Anyone),
         (write(&file, None, true, true), Subject::Anyone),
         (mkdir("/d"), user("anna", vec![Limit::ByKey(path("/"))])),
+        (
+            mkdir("/d"),
+            user(
+                "anna",
+                vec![Limit::Untrusted, Limit::Bucket(path("/b"), InodeId(7))],
+            ),
+        ),
     ] {
         let mut command = at(1, op);
         command.caller.subject = subject;
