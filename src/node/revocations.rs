@@ -14,12 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::{fmt, io};
 
 use minfs_backup::{BackupLocation, Error, Manifest, Sequel};
+use minfs_proto::raft::PersonRecord;
 
 pub(super) use self::admissions::Point;
 use self::admissions::{Admission, Admissions};
 use self::s3_limits::S3Limits;
 use crate::domain::access::indexes::{edit_user, retire_uid};
-use crate::domain::access::users;
+use crate::domain::access::{revocation, users};
 use crate::domain::state::{Index, Right};
 use crate::domain::tables::Tables;
 
@@ -32,6 +33,8 @@ pub(crate) struct Revocations {
     /// Each admission with the name of its user.
     revoked: BTreeSet<(String, Admission)>,
     s3_limits: S3Limits,
+    /// The deleted people whom the backup does not know, by their ids. Their old tokens may not have expired yet.
+    later_people: BTreeMap<String, PersonRecord>,
     /// The uids that were given out after the backup, each with its user. Files elsewhere may still have them.
     later_uids: BTreeMap<u32, String>,
     /// What the operator must know besides, such as which backups were not compared.
@@ -122,6 +125,9 @@ impl Revocations {
             self.revoked.extend(lacking.extract_if(.., was_known));
         }
         self.s3_limits.add(own, &newest);
+        let mut people = newest.people;
+        people.retain(|id, person| person.revocations > 0 && !own.people.contains_key(id));
+        self.later_people.append(&mut people);
         let later = newest
             .uids
             .into_iter()
@@ -192,6 +198,9 @@ impl Revocations {
                 })?,
                 Admission::Backup => tables.set_indexed(Index::Follower, &format!("{name}/"), None)?,
             }
+        }
+        for person in self.later_people.values() {
+            revocation::remember(tables, person)?;
         }
         for (uid, name) in &self.later_uids {
             retire_uid(tables, *uid, name)?;

@@ -161,6 +161,22 @@ class OneServer(unittest.TestCase):
             self.assertEqual(code_of(assume, sts=self.sts, token=token), "AccessDenied")
             self.s3(**person, iat=int(time.time()) + 2).list_objects(Bucket="shared")
 
+    def test_a_restore_keeps_out_the_deleted_people_whom_its_backup_does_not_know(self):
+        place = servers.local_tree({})
+        older = self.site.json("backup", "create", place)["name"]
+        self.s3(**ANNA)
+        people = [ANNA, ANNA | {"sub": "2", "preferred_username": "never"}]
+        tokens = [self.provider.token(**person) for person in people]
+        for person in people:
+            self.site.attempt("user", "delete", f"corp.{person['preferred_username']}")
+        self.site.minfs("backup", "create", place)
+        host = sites.own_host()
+        restored = sites.Server("--sign-on", settings(self.provider, f"http://{host}:13000"), "--restore", place / older, host=host)
+        self.addCleanup(restored.kill)
+        sts = client("sts", restored.endpoint)
+        self.assertEqual([code_of(assume, sts=sts, token=token) for token in tokens], ["AccessDenied"] * 2)
+        assume(sts, self.provider.token(**ANNA, iat=int(time.time()) + 2))
+
     def test_a_rule_can_have_the_most_grants_and_the_list_of_users_has_pages(self):
         folders = [f"{'folder/' * 100}{number}" for number in range(256)]
         self.site.minfs("mkdir", "-p", f"/shared/{folders[-1]}")

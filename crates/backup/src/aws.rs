@@ -95,10 +95,8 @@ pub(crate) fn settings(mut environment: Values) -> Result<Values, String> {
     }
     // Error messages quote these URLs, and reach the log.
     let has_password = |name: &&str| {
-        let url = environment
-            .get(*name)
-            .and_then(|url| url.parse::<http::Uri>().ok());
-        url.is_some_and(|url| url.authority().is_some_and(|it| it.as_str().contains('@')))
+        let url = environment.get(*name).and_then(|url| Url::parse(url).ok());
+        url.is_some_and(|url| url.authority().contains('@'))
     };
     if let Some(name) = endpoints.into_iter().chain([STS]).find(has_password) {
         return Err(format!(

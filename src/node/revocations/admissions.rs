@@ -8,6 +8,7 @@ use minfs_backup::{BackupLocation, Error, Manifest};
 use minfs_proto::cluster::state_hash::Record;
 use minfs_proto::ids::InodeId;
 use minfs_proto::limits::is_membership_key;
+use minfs_proto::raft::PersonRecord;
 use minfs_proto::sign_on::person_of;
 
 use crate::domain::access::indexes::retired_uid;
@@ -73,8 +74,8 @@ impl fmt::Display for Point {
 #[derive(Default)]
 pub(super) struct Admissions {
     users: BTreeMap<String, User>,
-    /// The name and the number of revocations of each person, by her id.
-    people: BTreeMap<String, (String, u32)>,
+    /// The people of single sign-on, by their ids.
+    pub people: BTreeMap<String, PersonRecord>,
     followers: BTreeSet<String>,
     /// The stored `s3_actions`, by user.
     pub s3_actions: BTreeMap<String, String>,
@@ -123,7 +124,7 @@ impl Admissions {
                 self.buckets.insert(entry.inode, (name, entry.attributes.access));
             }
         } else if let Some(person) = stored_person(record)? {
-            self.people.insert(person.id, (person.name, person.revocations));
+            self.people.insert(person.id.clone(), person);
         } else if let Some((_, user)) = stored_entry(Index::Follower, record) {
             self.followers.insert(user.to_owned());
         } else if let Some((user, limits)) = stored_entry(Index::S3Actions, record) {
@@ -143,12 +144,12 @@ impl Admissions {
                 .iter()
                 .map(|user| (user.clone(), Admission::Backup)),
         );
-        for (id, (name, revocations)) in &self.people {
+        for (id, person) in &self.people {
             let sign_ins = Admission::SignIns {
                 person: id.clone(),
-                revocations: *revocations,
+                revocations: person.revocations,
             };
-            all.push((name.clone(), sign_ins));
+            all.push((person.name.clone(), sign_ins));
         }
         for user in self.users.values() {
             // Single sign-on creates and removes the user of a person itself, so its absence is no revocation.
@@ -180,9 +181,10 @@ impl Admissions {
         let user = self.users.get(name);
         match admission {
             Admission::User => user.is_some(),
-            Admission::SignIns { person, revocations } => {
-                self.people.get(person).is_none_or(|(_, own)| own <= revocations)
-            }
+            Admission::SignIns { person, revocations } => self
+                .people
+                .get(person)
+                .is_none_or(|own| own.revocations <= *revocations),
             Admission::Key { id, since_ms } => user.is_some_and(|it| {
                 it.keys
                     .iter()

@@ -7,7 +7,7 @@ use minfs_proto::raft::{PersonRecord, RevokePeople};
 
 use super::indexes::users_in;
 use super::people::{named, of_index};
-use super::sign_ins::revoke_person;
+use super::sign_ins::{revoke_person, store_person};
 use crate::domain::command::{Applied, Outcome};
 use crate::domain::state::Index;
 use crate::domain::tables::{ReadTables, Tables};
@@ -85,4 +85,15 @@ pub(crate) fn revoke<T: Tables>(
         revoke_person(tables, now_ms, person, "")?;
     }
     Ok(Ok(Outcome::Changed))
+}
+
+/// Stores the revocation of a person whom only a later state knows, without her user and her sign-ins.
+///
+/// # Errors
+/// Fails if the tables cannot be read or written.
+pub fn remember<T: Tables>(tables: &mut T, person: &PersonRecord) -> Result<(), T::Error> {
+    let mut person = person.clone();
+    person.has_user = false;
+    person.recent.clear();
+    store_person(tables, &person)
 }

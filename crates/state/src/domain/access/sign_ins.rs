@@ -150,7 +150,7 @@ fn prepare_user<T: Tables>(
     Ok(())
 }
 
-fn store_person<T: Tables>(tables: &mut T, person: &PersonRecord) -> Result<(), T::Error> {
+pub(super) fn store_person<T: Tables>(tables: &mut T, person: &PersonRecord) -> Result<(), T::Error> {
     let PersonRecord { id, name, .. } = person;
     match tables.person(id)? {
         Some(old) if old.name == *name => return tables.put_person(person),
