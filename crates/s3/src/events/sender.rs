@@ -14,7 +14,7 @@ mod unsettled;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
-use futures::{FutureExt, StreamExt, stream};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use minfs_client::{ChangedPath, Client, Error, Kind, Moment, Node, Reason, Result, Watch};
 use tokio::time::{sleep, timeout};
 

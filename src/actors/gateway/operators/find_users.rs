@@ -12,7 +12,7 @@ use minfs_state::domain::access::indexes;
 use minfs_state::domain::access::people::{self, Standing};
 use minfs_state::domain::access::rights::{is_below, is_follower, real_path, s3_actions};
 use minfs_state::domain::command::Refusal;
-use minfs_state::domain::state::{self, Right, RuleSet};
+use minfs_state::domain::state::{self, Index, Right, RuleSet};
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::encoding::grant_to_proto;
 use minfs_state::storage::tables::StateView;
