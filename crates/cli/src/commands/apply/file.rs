@@ -80,8 +80,6 @@ struct DirectoryEntry {
 /// The users, buckets and directories that a setup file asks for.
 #[derive(Debug)]
 pub(crate) struct Setup {
-    /// The directory whose subdirectories are the buckets.
-    pub(super) root: String,
     pub(super) file: PathBuf,
     pub(super) document: Document,
     pub(super) prune: bool,
@@ -194,7 +192,6 @@ impl Setup {
             format!("{}: the {kind} {name:?}: {why}", path.display())
         };
         let mut setup = Setup {
-            root: root.to_owned(),
             document: document.clone(),
             file: path.to_owned(),
             prune,
