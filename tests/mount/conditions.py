@@ -217,6 +217,20 @@ def only_a_member_of_the_group_keeps_the_setgid_bit(a, b):
 
 
 @check
+def a_new_group_decides_on_the_setgid_bit_of_an_open_file(a, b):
+    """A new size makes the mount notify the kernel, which then ignores the group in the reply to its lookup."""
+    need_root()
+    with Mount(*FOR_ALL_USERS, "-o", "idmap", remote(a)) as mount, opened(mount.path / "f"):
+        os.chown(mount.path / "f", USER, OTHER)
+        for size, (group, mode) in enumerate([(USER, 0o2766), (OTHER, 0o766)] * 2, 1):
+            os.chown(b / "f", USER, group)
+            (b / "f").chmod(0o2766)
+            os.truncate(b / "f", size)
+            as_user(USER)(os.setxattr)(mount.path / "f", ACCESS, acl(7, 6, 6))
+            assert (b / "f").stat().st_mode & 0o7777 == mode, (size, group)
+
+
+@check
 def a_write_from_before_a_change_of_attributes_does_not_undo_it(a, b):
     write_durably(a / "f", b"old")
     warm((a / "f").stat)

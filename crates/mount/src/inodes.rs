@@ -135,6 +135,8 @@ pub(crate) struct Inode {
     pub(crate) pages: Option<u64>,
     /// For a closed file, the largest size that the kernel may have cached.
     pub(crate) ceiling: u64,
+    /// For a closed file, whether the kernel may have ignored the group in the last lookup.
+    pub(crate) doubts_group: bool,
     pub(crate) lookups: u64,
     used: u64,
 }
@@ -193,6 +195,7 @@ impl Inodes {
             has_other_writer: old.is_some_and(|old| old.has_other_writer),
             pages: old.and_then(|old| old.pages),
             ceiling: old.map_or(0, |old| old.ceiling).max(attr.size),
+            doubts_group: false,
             lookups: old.map_or(0, |old| old.lookups) + 1,
             used: self.clock,
         };

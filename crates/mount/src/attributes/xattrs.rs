@@ -144,16 +144,16 @@ impl Fs {
         {
             return Ok(());
         }
-        let seen_group = self.inodes().attr(number).map(|attr| attr.gid);
+        let cached_group = self.cached_group(number);
         let stored = acl.filter(|acl| name == DEFAULT || acl.is_extended());
         let owner = by.expected_owner(self, number)?;
         let change = |node: &Node| {
             let mut changes = Changes::default();
             changes.expected.owner = owner;
-            // The kernel has judged by its cached group. Only the kernel knows the groups of an id-mapped caller.
+            // Only the kernel knows the groups of an id-mapped caller, but it has judged by its cached group.
             let is_outsider = || {
-                if by.may_be_mapped {
-                    kills_setgid || by.uid != Some(0) && seen_group != Some(node.gid)
+                if by.may_be_mapped && cached_group == Some(node.gid) {
+                    kills_setgid
                 } else {
                     !by.is_in(node.gid)
                 }

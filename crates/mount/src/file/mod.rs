@@ -226,6 +226,7 @@ impl State {
 
     fn set_node(&mut self, node: Node) {
         self.kernel.doubts_owner |= node.uid != self.node.uid;
+        self.kernel.doubts_group |= node.gid != self.node.gid;
         self.node = node;
     }
 
@@ -404,6 +405,7 @@ impl Fs {
             node: Node {
                 version: pages.unwrap_or(0),
                 uid: attr.uid,
+                gid: attr.gid,
                 ..Node::default()
             },
             as_of: None,
@@ -456,6 +458,7 @@ impl Fs {
         if let Some(inode) = self.inodes().get(number) {
             inode.attr.size = state.kernel.size;
             inode.ceiling = state.kernel.ceiling;
+            inode.doubts_group = state.kernel.doubts_group;
             inode.pages = match state.kernel.pages {
                 Pages::None => None,
                 Pages::Current => Some(state.node.version),

@@ -62,6 +62,8 @@ pub(super) struct KernelView {
     pub doubts_access: bool,
     /// Whether the file has a new owner that the kernel may not know yet.
     pub doubts_owner: bool,
+    /// Whether the file has a new group that the kernel may not know yet.
+    pub doubts_group: bool,
     /// The thread that is storing a byte.
     pub store: Option<u32>,
 }
@@ -113,6 +115,18 @@ impl KernelView {
             has_read: pages != Pages::None,
             ..Self::default()
         }
+    }
+
+    /// Returns whether the kernel may have a former owner or group.
+    pub fn doubts_ids(&self) -> bool {
+        self.doubts_owner || self.doubts_group
+    }
+
+    /// Records that the kernel has adopted `access`.
+    pub fn confirm(&mut self, access: Access) {
+        self.access = Some(access);
+        self.doubts_owner = false;
+        self.doubts_group = false;
     }
 
     /// Marks the cached pages as stale, after a change of content that bypassed the page cache.

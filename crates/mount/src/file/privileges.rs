@@ -67,6 +67,17 @@ impl Fs {
         Ok(())
     }
 
+    /// Returns the group that the kernel has cached for an inode, or `None` if that is not certain.
+    pub(crate) fn cached_group(&self, number: u64) -> Option<u32> {
+        if let Some(file) = self.open_file(number) {
+            let state = file.state();
+            return (!state.kernel.doubts_group).then_some(state.node.gid);
+        }
+        let mut inodes = self.inodes();
+        let is_doubted = inodes.get(number).is_some_and(|inode| inode.doubts_group);
+        inodes.attr(number).filter(|_| !is_doubted).map(|attr| attr.gid)
+    }
+
     /// Fails while the kernel may have an outdated owner of the file in its cache.
     pub(crate) fn check_owner(&self, number: u64) -> Result<()> {
         match self.open_file(number) {

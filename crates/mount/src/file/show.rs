@@ -120,10 +120,11 @@ impl File {
         Ok(self.show(fs, occasion).await)
     }
 
-    /// Makes the kernel adopt a new owner, because it requests no attributes before it checks who may `chmod` a file.
+    /// Makes the kernel adopt a new owner or group, because it requests no attributes before it checks who may `chmod` a
+    /// file and keep its setgid bit. A lookup is not enough: each notification of [`Self::show`] voids its reply.
     /// The wait is short: the program that looks the file up may have locked the mount's root, which a probe needs.
     pub(super) async fn show_owner(self: &Arc<Self>, fs: &Arc<Fs>) {
-        if self.state().kernel.doubts_owner {
+        if self.state().kernel.doubts_ids() {
             let _ = timeout(FOLLOW, self.correct_kernel(fs, true)).await;
         }
     }
@@ -183,8 +184,8 @@ impl File {
                 let mut state = self.state();
                 state.kernel.measured(probe.size()?, epoch);
                 if probe.access()? == access_of(&fs.shown(state.attr(self.number))) {
-                    state.kernel.access = Some(state.access());
-                    state.kernel.doubts_owner = false;
+                    let access = state.access();
+                    state.kernel.confirm(access);
                 }
                 if !state.needs_probe() {
                     return Some(Correction::Confirmed(guard));
@@ -351,8 +352,7 @@ impl File {
             let mut state = self.state();
             let mut attr = state.attr(self.number);
             attr.size = attr.size.min(size.unwrap_or(state.kernel.size));
-            state.kernel.access = Some(access_of(&attr));
-            state.kernel.doubts_owner = false;
+            state.kernel.confirm(access_of(&attr));
             state.kernel.reply(Call::Setattr, attr.size, pid);
             (attr, state.kernel.store)
         };
@@ -384,7 +384,7 @@ impl File {
             state.shown_at = began;
             let size = state.size();
             let is_current = fs.leases.version(state.address.inode) == Some(state.node.version);
-            if is_current && state.kernel.shows(size) && !state.kernel.doubts_owner {
+            if is_current && state.kernel.shows(size) && !state.kernel.doubts_ids() {
                 return;
             }
             following
