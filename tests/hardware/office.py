@@ -271,8 +271,7 @@ def test_a_mount_survives_a_home_network():
     run("minfs put - /work/kept", input=b"changed meanwhile")
     process.send_signal(signal.SIGCONT)
     until("the mount shows the change", lambda: works("grep -q meanwhile mnt/kept"))
-    was_stored = works("minfs stat /work/queued")
-    assert was_stored or not works("sync mnt") and "queued changes of ./queued" in Path("mount.log").read_text()
+    assert works("sync mnt") and works("minfs stat /work/queued")
     write_durably("mnt/after-the-sleep", content)
     assert Path("mnt/after-the-move").read_bytes() == content and process.poll() is None
 

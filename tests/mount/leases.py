@@ -471,12 +471,8 @@ def a_frozen_mount_delays_others_only_in_its_directories(a, b):
         assert (reader.path / "read/f").exists() and (b / "written/synced").read_bytes() == b"synced"
         assert os.listdir(writer.path / "written") == os.listdir(b / "written")
         until("it has a new session", lambda: session_of(writer.path))
-        # A sync reports what is lost, and perhaps a change whose answer is. Then the mount goes on.
-        with opened(writer.path / "written", os.O_RDONLY) as directory:
-            if not (b / "written/queued").exists():
-                refused(EIO, os.fsync, directory)
-            with contextlib.suppress(OSError):
-                os.fsync(directory)
+        sync(writer.path / "written")
+        assert (b / "written/queued").exists()
         write_durably(writer.path / "written/later", b"later")
     assert took.pop("code") == 14, "UNAVAILABLE"
     limits = {"elsewhere": 0, "read": 3, "written": 10, "lock": 10, "one request": 5}

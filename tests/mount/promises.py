@@ -12,7 +12,7 @@ import stat
 import struct
 import threading
 import time
-from errno import E2BIG, EAGAIN, EDQUOT, EEXIST, EISDIR, ENAMETOOLONG, ENODATA, ENOENT, ENOSPC, ENOTDIR, ENOTEMPTY, EROFS
+from errno import E2BIG, EAGAIN, EDQUOT, EEXIST, EISDIR, ENAMETOOLONG, ENODATA, ENOENT, ENOSPC, ENOTDIR, ENOTEMPTY, EROFS, ESTALE
 
 import programs
 from harness import KIB, MIB, ask, check, ended, local, main, minfs, opened, python, refused, remote, run, together, until
@@ -192,6 +192,23 @@ def an_open_file_outlives_what_s3_and_the_command_do_to_its_name(a, b):
             os.fsync(file)
             assert os.pread(file, 9, 0) == b"older", name
     assert {path.name: path.read_text() for path in b.iterdir()} == {"mv-moved": "older", "put": "new"}
+
+
+@check
+def a_save_fails_if_a_restore_has_replaced_its_file(a, b):
+    minfs("mkdir", remote(a / "d"))
+    path = a / "d/f"
+    write_durably(path, b"first")
+    minfs("snapshot", "create", "first-save")
+    for restore in ([remote(path)], ["--in-place", remote(a / "d")]):
+        write_durably(path, b"second")
+        file = os.open(path, os.O_RDWR)
+        minfs("restore", "--at", "first-save", *restore)
+        os.write(file, b"third")
+        refused(ESTALE, os.fsync, file)
+        refused(ESTALE, os.close, file)
+        assert (b / "d/f").read_bytes() == b"first"
+    minfs("snapshot", "delete", "first-save")
 
 
 @check

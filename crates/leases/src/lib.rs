@@ -22,8 +22,8 @@
 //! A mount may also be frozen or unreachable. So it trusts its leases only for a [`TERM`] after it sent a renewal that
 //! was granted, and no renewal is granted while a recall is pending. Once a recall is older than [`REVOKE_AFTER`], the
 //! mount's term must have run out, and the leader can *revoke* its read leases. The clocks need not agree, but must run
-//! at about the same speed. Revoking a write lease loses the queued changes, so the leader waits longer and then ends
-//! the whole session.
+//! at about the same speed. Revoking a write lease lets others overtake the queued changes, so the leader waits longer
+//! and then ends the whole session.
 //!
 //! Invariant: a read sees every change that returned before the read began, unless that change was lost with its
 //! session.

@@ -150,8 +150,8 @@ impl<T> Queue<T> {
         Some(step)
     }
 
-    /// Returns whether the queue has ended. Its steps must then never be sent, not even in a new session, because
-    /// another client may have taken their file names.
+    /// Returns whether the queue has ended. Its steps must then never be sent as they are, not even in a new session,
+    /// because another client may have taken their file names.
     pub fn has_ended(&self) -> bool {
         self.has_ended
     }

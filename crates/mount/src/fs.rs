@@ -131,7 +131,7 @@ impl Fs {
             .min(Semaphore::MAX_PERMITS)
             / 8;
         let is_sync = options.has("sync") || options.has("dirsync");
-        // A mount loses its queue if it is cut off while somebody needs a leased directory, and laptops are often cut off.
+        // A mount that is cut off makes others wait for its write leases and risks conflicts, and laptops are often cut off.
         let may_queue = options.write_leases && !is_sync && !owners.is_personal();
         let most = options
             .read_leases

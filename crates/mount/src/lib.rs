@@ -30,8 +30,8 @@
 //! - `attributes` implements modes, times, owners, extended attributes and ACLs. `space` implements `statfs`.
 //! - `file` implements open files.
 //! - `leases` holds the metadata cache, and queues the changes that return to the program before they are committed.
-//! - `servers` maintains the session and its pins, keeps a personal mount from hanging in an outage, and remembers lost
-//!   writes until `fsync` reports them.
+//! - `servers` maintains the session and its pins, keeps a personal mount from hanging in an outage, replays the queued
+//!   changes of an ended session, and remembers lost writes until `fsync` reports them.
 //! - `errno` converts the cluster's errors for the kernel.
 //! - `metrics` and `error` define the metrics and the public error type.
 
@@ -385,10 +385,14 @@ impl Mounted {
         async move {
             let fs = self.fs.clone();
             join_all(fs.all_files().iter().map(|file| file.write_mapped_pages(&fs))).await;
-            self.upkeep.shutdown().await;
+            // If the session has ended meanwhile, the upkeep stores the queued changes in a new one.
+            if !self.upkeep.is_empty() {
+                let _ = fs.leases.drained().await;
+            }
+            std::mem::take(&mut self.upkeep).shutdown().await;
             self.closing = fs.sessions.refuse(Errno::EIO).or(self.closing.take());
             fs.leases.close().await;
-            fs.end_queue();
+            drop(fs.end_queue());
             fs.flush_all().await;
             let lost = fs.losses().unreported();
             writes_given_up().await;

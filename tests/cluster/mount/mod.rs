@@ -75,6 +75,11 @@ async fn closed_files_are_kept_and_losses_are_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn queued_changes_outlive_their_session() {
+    on_one_node("replays.py", LIMIT).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_conditions_of_a_call_hold_in_a_race() {
     on_one_node("conditions.py", LIMIT).await;
 }

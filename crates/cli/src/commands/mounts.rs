@@ -10,8 +10,8 @@ use crate::shared::terminal::output::{Output, printable};
 /// List the mounts of the cluster, or end the session of a mount
 #[derive(Debug, Args)]
 pub(crate) struct Mounts {
-    /// End the session with this id. The mount loses its locks, its leases and any changes that it has not synced. If
-    /// the mount is still running, it opens a new session
+    /// End the session with this id. The mount loses its locks, its leases and the buffered writes of open files. If
+    /// the mount is still running, it opens a new session, and stores its queued changes
     #[arg(long, value_name = "ID")]
     end: Option<u64>,
 }

@@ -90,6 +90,9 @@ impl File {
             if !lock.test && lock.mode() != LockMode::Unlock {
                 state.has_locked = Some(session.clone());
             }
+            if lock.mode() == LockMode::Unlock {
+                fs.leases.note_unlock(state.address.target.directory);
+            }
         }
         let was_unsure = std::mem::replace(&mut order.is_unsure, true);
         let mut answer = Ok(locked(&self.locks.holders).conflict(&lock));
@@ -178,6 +181,12 @@ impl File {
             let _ = self.unlock(fs, &mut order, unlock_of(key)).await;
             locked(&self.locks.holders).0.remove(&key);
         }
+    }
+
+    /// Returns the file's directory if a program holds a lock on the file.
+    pub(super) fn locked_directory(&self) -> Option<u64> {
+        let is_locked = !locked(&self.locks.holders).0.is_empty();
+        is_locked.then(|| self.state().address.target.directory)
     }
 
     /// Discards all locks because the session has ended. Returns the process id and open file of each former holder.

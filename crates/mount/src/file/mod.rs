@@ -32,6 +32,7 @@ mod show;
 mod sync;
 mod write;
 
+use std::collections::{HashSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -61,10 +62,7 @@ use crate::fs::{Fs, locked};
 use crate::inodes::{Address, InodeKind};
 use crate::names::past::check_is_of;
 use crate::requests::processes::process_of;
-use crate::servers::losses::ANY;
-
-/// The maximum number of paths that are logged when queued changes are lost because the session ended.
-const MAX_NAMED_LOSSES: usize = 1000;
+use crate::servers::replay::Replay;
 
 /// The number of threads that a file remembers as its users.
 const MAX_USERS: usize = 8;
@@ -114,6 +112,8 @@ struct State {
     has_new_commit: bool,
     /// Whether this mount has removed the last name of the file. Only a personal mount records that.
     is_deleted_here: bool,
+    /// Whether a restore has taken the file's last name, once the file is known to have no name.
+    is_replaced_by_restore: Option<bool>,
     /// Whether the file was opened with `O_RDWR`, in which case a memory mapping may have dirtied its pages.
     may_be_mapped: bool,
     /// The session that pinned the file to keep it alive after deletion.
@@ -421,6 +421,7 @@ impl Fs {
             saves: Saves::default(),
             has_new_commit: false,
             is_deleted_here: false,
+            is_replaced_by_restore: None,
             may_be_mapped: false,
             pinned: None,
             has_locked: None,
@@ -533,32 +534,24 @@ impl Fs {
         self.retire(number);
     }
 
-    /// Records all queued, uncommitted changes as lost. Called when the session has ended.
-    pub(crate) fn end_queue(&self) {
-        let lost = {
-            // Lock the losses before discarding the queue, so that a concurrent `fsync` sees either the queue or the
-            // record of its loss.
-            let mut losses = self.losses();
-            let lost = self.leases.end();
-            for number in lost.iter().map(|inode| self.number_of(*inode)) {
-                self.lose(&mut losses, number, Errno::EIO, Some(ANY));
-            }
-            lost
-        };
-        if !lost.is_empty() {
-            log::error!("queued changes of {} files and directories are lost", lost.len());
-            for inode in lost.iter().take(MAX_NAMED_LOSSES) {
-                let places = self.places_up_from(self.number_of(*inode));
-                let path = Vec::from_iter(places.iter().rev().map(|place| &*place.name)).join("/");
-                log::error!("queued changes of ./{} are lost", path.escape_debug());
-            }
-            self.metrics.lost_writes.inc();
-        }
+    /// Returns the queued changes that are not known to be committed. Called when the session has ended, before its locks
+    /// are discarded.
+    pub(crate) fn end_queue(self: &Arc<Self>) -> Replay {
+        let files = self.all_files();
+        // Collect the held locks first, so that the journal has each lock that is released meanwhile.
+        let mut locked = HashSet::from_iter(files.iter().filter_map(|file| file.locked_directory()));
+        let journal = self.leases.end();
+        locked.extend(journal.unlocked.into_keys());
+        let changes = VecDeque::from_iter(journal.changes.into_iter().map(|(_, queued)| queued));
+        // A descriptor cannot follow its file to a new inode or to a conflict copy.
+        let changed = HashSet::<u64>::from_iter(changes.iter().map(|queued| queued.seen.inode));
         for open in self.open_files.all() {
-            if lost.contains(&open.file.number) {
+            if changed.contains(&open.file.number) {
                 open.is_lost.store(true, Ordering::Relaxed);
             }
         }
+        let in_use = files.iter().map(|file| file.number).collect();
+        Replay::new(self.clone(), changes, locked, in_use)
     }
 
     /// Periodic maintenance: commits old buffered writes, polls open files for changes by other clients, and frees

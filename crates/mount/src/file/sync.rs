@@ -9,30 +9,67 @@ use std::time::{Duration, Instant};
 use fuser::Errno;
 use futures::FutureExt;
 use futures::future::join_all;
+use minfs_client::Moment;
+use minfs_client::proto::v1::Version;
 use tokio::time::timeout;
 
 use super::{File, OpenFile};
-use crate::errno::Result;
+use crate::errno::{Result, patiently};
 use crate::fs::Fs;
+use crate::inodes::Inode;
 use crate::servers::losses::Uid;
 
 /// How long another client's change waits for this mount's buffered writes.
 const BEFORE_OTHERS: Duration = Duration::from_millis(500);
 
 impl File {
-    /// In a personal mount, fails with `ESTALE` if another client has deleted or replaced the file, as NFS does.
-    /// Otherwise a person would believe that her document is saved, although it vanishes when she closes it.
+    /// Fails with `ESTALE` if a restore has replaced the file. Otherwise a person would believe that her document is saved,
+    /// although it vanishes when she closes it. A personal mount also fails, as NFS does, if another client has deleted or
+    /// replaced the file in any other way. In other mounts such a file stays usable, as POSIX demands.
     pub(super) async fn check_has_name(&self, fs: &Fs) -> Result<()> {
-        if !fs.owners.is_personal() || self.state().is_deleted_here || self.state().is_unnamed {
+        if self.state().is_deleted_here || self.state().is_unnamed {
             return Ok(());
         }
-        if std::mem::take(&mut self.state().has_new_commit) {
-            self.refresh(fs, Duration::ZERO).await?;
-        }
-        if self.state().node.links == Some(0) {
+        let has_new_commit = std::mem::take(&mut self.state().has_new_commit);
+        let is_gone = if fs.owners.is_personal() {
+            if has_new_commit {
+                self.refresh(fs, Duration::ZERO).await?;
+            }
+            self.state().node.links == Some(0)
+        } else {
+            Box::pin(self.is_replaced_by_restore(fs, has_new_commit)).await
+        };
+        if is_gone {
             return Err(Errno::ESTALE);
         }
         Ok(())
+    }
+
+    /// This takes no lease, because other writers in the directory would have to recall it.
+    async fn is_replaced_by_restore(&self, fs: &Fs, has_new_commit: bool) -> bool {
+        if let Some(known) = self.state().is_replaced_by_restore {
+            return known;
+        }
+        let is_removed_here = |inode: &mut Inode| inode.was_removed && inode.attr.nlink <= 1;
+        if fs.inodes().get(self.number).is_some_and(is_removed_here) {
+            return false;
+        }
+        let address = self.state().address.clone();
+        let mut links = self.state().node.links;
+        // A file that is cached under a lease has its name.
+        if has_new_commit && fs.leases.version(address.inode).is_none() {
+            links = fs.fetch(&address).await.map_or(links, |node| node.links);
+        }
+        if links != Some(0) {
+            return false;
+        }
+        let is_own = |version: &Version| version.node.as_ref().is_some_and(|it| it.inode == address.inode);
+        let client = fs.client(Moment::PRESENT);
+        let read = || client.timeline_until(address.target.clone(), |versions| versions.iter().any(is_own));
+        let versions = patiently(read).await.unwrap_or_default();
+        let is_replaced = versions.iter().any(|it| is_own(it) && it.by_restore);
+        self.state().is_replaced_by_restore = Some(is_replaced);
+        is_replaced
     }
 }
 

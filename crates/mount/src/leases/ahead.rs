@@ -37,8 +37,8 @@ const NAMES: usize = 256;
 /// Lookups count as a tree walk after this many steps to a directory that is no child of the previous one.
 const SIDESTEPS: u32 = 2;
 
-/// A prefetch recalls no lease of another mount. If that mount were frozen, the recall would end its session and drop its
-/// queued files, for a directory that no program may ever enter.
+/// A prefetch recalls no lease of another mount. If that mount were frozen, the recall would end its session and its
+/// locks, for a directory that no program may ever enter.
 const IF_FREE: Way = (Mode::Read, LeaseManner::IfFree);
 
 #[derive(Default)]

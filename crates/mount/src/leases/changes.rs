@@ -26,8 +26,9 @@
 //!
 //! # Trade-off
 //!
-//! If the mount dies or its session ends, the uncommitted end of the queue is lost. Only `fsync` waits for the queue. A
-//! write lease also makes other clients wait, so the mount requests one only after several changes in a short time.
+//! If the mount dies, the uncommitted end of the queue is lost. If its session ends, that part is stored later, and can
+//! conflict with the changes of other clients. Only `fsync` waits for the queue. A write lease also makes other clients
+//! wait, so the mount requests one only after several changes in a short time.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -45,6 +46,7 @@ use minfs_leases::{Mode, RESERVED_INODES};
 
 use super::cache::{Tick, Writing};
 use super::effect::{Effect, plain_handle};
+use super::journal::{Change, Journal, Queued};
 use super::rooms::Rooms;
 use super::{Leases, PATIENCE, State, WRITE, operation};
 use crate::attributes::{keep_atime, set_patched};
@@ -72,6 +74,7 @@ pub(super) struct Behind {
     /// The sequence number of the last queued change of each inode. `last` is the highest number overall.
     pub queued: HashMap<u64, u64>,
     last: u64,
+    pub journal: Journal,
     pub rooms: Rooms,
     inodes: std::ops::Range<u64>,
     bytes: u64,
@@ -86,6 +89,7 @@ pub(super) struct Behind {
 impl Behind {
     pub fn forget_through(&mut self, committed: u64) {
         self.queued.retain(|_, number| *number > committed);
+        self.journal.forget_through(committed);
         self.emptied.retain(|_, (since, _)| since.elapsed() < RECENT);
     }
 
@@ -132,8 +136,9 @@ impl State {
             .then_some(self.cache.peek(directory)?.writing)
     }
 
-    fn note_queued(&mut self, number: u64, directories: &[u64], inodes: &[u64]) {
+    fn note_queued(&mut self, number: u64, queued: Queued, directories: &[u64], inodes: &[u64]) {
         self.behind.last = number;
+        self.behind.journal.changes.push_back((number, queued));
         self.behind
             .queued
             .extend(directories.iter().chain(inodes).map(|inode| (*inode, number)));
@@ -157,6 +162,7 @@ impl State {
         {
             return None;
         }
+        let mut queued = Queued::of(change, effect, &self.cache, time)?;
         let mut created = 0;
         match (&mut *effect, &directories[..]) {
             (Effect::Create(name, node), _) => {
@@ -164,6 +170,7 @@ impl State {
                 self.behind.rooms.take(above.quota, Room { bytes: 0, files: 1 })?;
                 created = self.behind.inodes.next()?;
                 node.inode = created;
+                queued.seen.inode = created;
                 inodes.push(created);
                 if node.kind() == Kind::Directory {
                     self.holder.inherit(created, Session::clock());
@@ -186,6 +193,7 @@ impl State {
         effect.apply(&mut self.cache, (time, now), true);
         self.note_queued(
             session.write_behind(change.clone(), time, None),
+            queued,
             &directories,
             &inodes,
         );
@@ -410,7 +418,14 @@ impl Leases {
         let version = state.cache.tick();
         state.behind.rooms.take(writing.quota, Room { bytes, files: 0 })?;
         let node = state.cache.node_mut(inode)?;
+        let target = file.target.clone()?;
         let (files, mut patch) = patch()?;
+        let queued = Queued {
+            change: Change::Write(patch.clone()),
+            target,
+            seen: node.clone(),
+            time: patch.time,
+        };
         keep_atime(node);
         set_patched(node, &patch);
         (node.size, node.holes, node.version) = (bytes, 0, version);
@@ -419,7 +434,7 @@ impl Leases {
         patch.ahead_in = Some(writing.taken_in);
         state.behind.bytes = state.behind.bytes.saturating_sub(bytes);
         let number = session.write_content_behind(files, patch, None);
-        state.note_queued(number, &[directory], &[inode]);
+        state.note_queued(number, queued, &[directory], &[inode]);
         Some(node)
     }
 
@@ -449,19 +464,39 @@ impl Leases {
         is_covered
     }
 
+    /// Records that the changes so far may have been made under a lock on a file in `directory`.
+    pub(crate) fn note_unlock(&self, directory: u64) {
+        let behind = &mut self.state().behind;
+        behind.journal.unlocked.insert(directory, behind.last);
+    }
+
     /// Returns the session and the sequence number of its last queued change.
     pub(super) fn last_queued(&self) -> Option<(Session, u64)> {
         let state = self.state();
         Some((state.session.clone()?, state.behind.last))
     }
 
-    /// Waits until all queued changes are committed. Fails with `EIO` if the session ends first, and with `ENOSPC` if
-    /// the queue is stalled because the MetaServers are full.
+    /// Waits until all queued changes are committed. Fails with `EIO` if the session ends first and some change cannot be
+    /// replayed, and with `ENOSPC` if the queue is stalled because the MetaServers are full.
     pub(crate) async fn drained(&self) -> Result<()> {
-        match self.last_queued() {
-            Some((session, last)) => session.barrier_unless_full(last).await.map_err(errno),
-            None => Ok(()),
+        let before = self.replays.borrow().finished;
+        let (ended, session, last) = {
+            let state = self.state();
+            (state.ended, state.session.clone(), state.behind.last)
+        };
+        self.replayed(ended).await;
+        if let Some(session) = session
+            && let Err(error) = session.barrier_unless_full(last).await
+        {
+            if !session.has_ended() {
+                return Err(errno(error));
+            }
+            self.replayed(ended + 1).await;
         }
+        if self.replays.borrow().incomplete > before {
+            return Err(Errno::EIO);
+        }
+        Ok(())
     }
 
     /// Downgrades the write leases before a directory is renamed, because only read leases can move with a directory.

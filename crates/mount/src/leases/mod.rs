@@ -28,7 +28,7 @@
 //! - `cache` stores names and attributes. `reads` answers from the cache or fills it, and `ahead` prefetches during a
 //!   tree walk.
 //! - `changes` queues a change or waits for it. `effect` applies it to the cache, and `rooms` tracks the space booked
-//!   under quotas.
+//!   under quotas. `journal` records the queued changes, in case the session ends before they are committed.
 //! - `kernel_cache` tracks and invalidates the kernel's cached names and attributes.
 //! - `turns` takes write leases for programs that lock files.
 
@@ -36,12 +36,13 @@ mod ahead;
 mod cache;
 mod changes;
 mod effect;
+mod journal;
 mod kernel_cache;
 mod reads;
 mod rooms;
 mod turns;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -51,12 +52,15 @@ use minfs_client::proto::v1::{GiveBackLeases, Lease, LeaseManner, TakeLease, Tim
 use minfs_client::{Operation, Outcome, Reason, Session};
 use minfs_leases::table::MAX_GIVEN_BACK;
 use minfs_leases::{Duties, Holder, Mode};
+use tokio::sync::watch;
 
 use self::cache::Cache;
 pub(crate) use self::cache::Writing;
 use self::changes::Behind;
 pub(crate) use self::changes::Changing;
 pub(crate) use self::effect::{Effect, Name};
+use self::journal::Journal;
+pub(crate) use self::journal::{Change, Queued};
 use self::kernel_cache::KernelCache;
 use crate::fs::{Fs, locked};
 use crate::requests::notices::Notices;
@@ -71,13 +75,24 @@ pub(crate) struct Leases {
     state: Mutex<State>,
     /// Held while inode numbers are being reserved, so that only one such request runs at a time.
     reserving: tokio::sync::Mutex<()>,
+    replays: watch::Sender<Replays>,
     notices: Arc<Notices>,
     /// The mount, whose buffered writes are committed before a lease is given back.
     pub(crate) fs: OnceLock<Weak<Fs>>,
 }
 
+/// The progress of the replays. One follows the end of each session, and they are numbered from 1.
+#[derive(Clone, Copy, Default)]
+struct Replays {
+    finished: u64,
+    /// The last replay that could not store all changes as they were made.
+    incomplete: u64,
+}
+
 #[derive(Default)]
 struct State {
+    /// The number of sessions that have ended.
+    ended: u64,
     /// The session that the fields `holder` and `behind` belong to.
     session: Option<Session>,
     holder: Holder,
@@ -169,6 +184,7 @@ impl Leases {
             most,
             state: Mutex::default(),
             reserving: Default::default(),
+            replays: watch::Sender::default(),
             notices,
             fs: OnceLock::new(),
         })
@@ -206,15 +222,35 @@ impl Leases {
         }
     }
 
-    /// Drops all leases after the session has ended. Returns the inodes whose queued changes are lost.
-    pub(crate) fn end(self: &Arc<Self>) -> HashSet<u64> {
+    /// Drops all leases after the session has ended. Returns the changes that are not known to be committed. Reads and
+    /// syncs wait until the caller has called [`Self::note_replayed`].
+    pub(crate) fn end(self: &Arc<Self>) -> Journal {
         let mut state = self.state();
+        state.ended += 1;
         let duties = state.holder.give_up_all();
         self.carry_out(&mut state, duties);
         let committed = state.session.take().map_or(0, |session| session.committed());
         state.behind.forget_through(committed);
         state.holder = Holder::default();
-        HashSet::from_iter(std::mem::take(&mut state.behind).queued.into_keys())
+        std::mem::take(&mut state.behind).journal
+    }
+
+    /// Records that each change from [`Self::end`] is now stored, or recorded as lost.
+    pub(crate) fn note_replayed(&self, is_complete: bool) {
+        self.replays.send_modify(|replays| {
+            replays.finished += 1;
+            if !is_complete {
+                replays.incomplete = replays.finished;
+            }
+        });
+    }
+
+    /// Waits until `count` replays have finished.
+    async fn replayed(&self, count: u64) {
+        if self.replays.borrow().finished < count {
+            // This cannot fail, because `self` has the sender.
+            let _ = self.replays.subscribe().wait_for(|it| it.finished >= count).await;
+        }
     }
 
     /// Gives all leases back, and waits until the queued changes are committed. Called at unmount.

@@ -70,13 +70,16 @@ impl Leases {
     /// Waits until the queued changes of `inode` are committed, so that a query will see them. Returns a logical
     /// timestamp, which the caller passes to `keep` together with the query's response.
     pub(crate) async fn settled(&self, inode: u64) -> Tick {
-        let (asked, queued) = {
+        let (asked, ended, queued) = {
             let mut state = self.state();
             let number = state.behind.queued.get(&inode).copied();
-            (state.cache.tick(), number.zip(state.session.clone()))
+            (state.cache.tick(), state.ended, number.zip(state.session.clone()))
         };
-        if let Some((number, session)) = queued {
-            session.barrier(number).await;
+        self.replayed(ended).await;
+        if let Some((number, session)) = queued
+            && !session.barrier(number).await
+        {
+            self.replayed(ended + 1).await;
         }
         asked
     }

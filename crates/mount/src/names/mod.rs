@@ -60,7 +60,7 @@ impl Name {
         }
     }
 
-    fn target(&self) -> Target {
+    pub(crate) fn target(&self) -> Target {
         Target {
             directory: self.directory,
             path: self.place.name.to_string(),

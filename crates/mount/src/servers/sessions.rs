@@ -19,6 +19,7 @@ use crate::errno::{PAUSE, Result, errno};
 use crate::file::OpenFile;
 use crate::fs::{Fs, locked};
 use crate::requests::processes::process_of;
+use crate::servers::replay::Replay;
 
 /// Once a file has been open for this long, the mount pins it, so that the servers keep the file even if it is deleted.
 /// Most files are closed sooner, which saves that request.
@@ -106,7 +107,7 @@ impl Fs {
     /// Opens the mount's first session. If the servers refuse, the mount stays read-only until a later attempt
     /// succeeds.
     pub(crate) async fn open_first_session(&self) -> Result<(), Error> {
-        match self.open_session().await {
+        match self.open_session(&mut None).await {
             Err(error) if !error.is_user_mistake() => return Err(error),
             Err(error) => log::warn!("the mount is read-only until it gets a session: {error}"),
             Ok(()) => {}
@@ -114,24 +115,31 @@ impl Fs {
         Ok(())
     }
 
-    async fn open_session(&self) -> Result<(), Error> {
+    /// Opens a session, and runs `replay` in it before any program can use it. If the servers refuse a session, the
+    /// changes of `replay` are lost.
+    async fn open_session(&self, replay: &mut Option<Replay>) -> Result<(), Error> {
         let opened = Session::open(&self.client(Moment::PRESENT)).await;
         let link = match &opened {
             Ok(session) => {
                 log::info!("session {} is open", session.id());
                 self.metrics.sessions.inc();
+                if let Some(replay) = replay.take() {
+                    Box::pin(replay.run(session)).await;
+                }
                 Link::Open(session.clone())
             }
             Err(Error::Denied(_)) => Link::Refused(Errno::EACCES),
             Err(error) if error.is_user_mistake() => Link::Refused(Errno::EROFS),
             Err(error) => return Err(error.clone()),
         };
+        *replay = None;
         self.sessions.link.send_replace(link);
         opened.map(drop)
     }
 
     /// Maintains the session, and replaces it whenever it ends. Never returns.
     pub(crate) async fn keep_session(self: Arc<Self>, description: String) {
+        let mut replay = None;
         loop {
             let link = self.sessions.link.borrow().clone();
             if let Link::Open(session) = link {
@@ -141,17 +149,17 @@ impl Fs {
                     () = self.leases.follow(&session, &description) => (),
                 }
                 log::warn!(
-                    "session {} has ended: its locks and buffered writes are lost",
+                    "session {} has ended: its locks and the buffered writes of open files are lost",
                     session.id()
                 );
-                self.end_queue();
+                replay = Some(self.end_queue()).filter(|replay| !replay.is_empty());
                 for file in self.all_files() {
                     locked(&self.sessions.lost_locks).extend(file.lose_locks());
                     file.seal(&self);
                 }
                 self.sessions.link.send_replace(Link::Opening);
             }
-            if let Err(error) = self.open_session().await {
+            if let Err(error) = self.open_session(&mut replay).await {
                 log::debug!("no session: {error}");
                 sleep(PAUSE * 4).await;
             }
