@@ -44,6 +44,8 @@ def lose_with_the_session(mount, path, elsewhere):
             ending = start(PROGRAM, "mounts", "--end", session)
             until("the session ends", lambda: not session_of(mount.path))
         ended(ending)
+        # Until then, the mount could queue the closed file, and would store it later.
+        until("it has a new session", lambda: session_of(mount.path))
         print(file=writer.stdin, flush=True)
         ended(writer)
         return elsewhere.read_bytes() == b""
