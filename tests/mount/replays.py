@@ -1,14 +1,15 @@
 """A mount is cut off while it has queued changes, and loses its session. It stores the changes when it is back."""
 
 import contextlib
-import fcntl
 import os
 import re
+import signal
 import socket
 import threading
 from errno import EIO
 
-from harness import KIB, PROGRAM, Mount, check, ended, main, minfs, refused, remote, session_of, start, sync, until, write_durably
+from harness import EVENTUALLY, KIB, Mount, check, ended, main, minfs, python, refused, remote, session_of, sync, until
+from harness import write_durably
 
 
 class Link:
@@ -53,6 +54,17 @@ def contents(top):
     return {re.sub(r" \(conflict [^)]*\)", " (conflict)", str(path.relative_to(top))): path.read_bytes() for path in files}
 
 
+def take_write_leases(top, names):
+    for directory in {(top / name).parent for name in names} | {top}:
+        os.listdir(directory)
+        for _ in range(4):
+            (directory / "busy").touch()
+            (directory / "busy").unlink()
+    for name in names:
+        (top / name).stat()
+    sync(top)
+
+
 @contextlib.contextmanager
 def cut_off(a, names, work, before=lambda top: None, loses_answers=False):
     """A new mount has the files `names`, and queues `work` without a link. Its session then ends. Yields the mount, its
@@ -64,7 +76,7 @@ def cut_off(a, names, work, before=lambda top: None, loses_answers=False):
     def attempt():
         directory = a / str(len(os.listdir(a)))
         directory.mkdir()
-        link, is_done = Link(), threading.Event()
+        link = Link()
         with contextlib.ExitStack() as stack:
             mount = stack.enter_context(Mount("--server", link.address, remote(directory)))
             session = until("it has a session", lambda: session_of(mount.path))["id"]
@@ -72,28 +84,29 @@ def cut_off(a, names, work, before=lambda top: None, loses_answers=False):
                 (mount.path / name).parent.mkdir(exist_ok=True)
                 (mount.path / name).write_bytes(b"old")
             before(mount.path)
-            for directory_of_names in {(mount.path / name).parent for name in names} | {mount.path}:
-                os.listdir(directory_of_names)
-                for _ in range(4):
-                    (directory_of_names / "busy").touch()
-                    (directory_of_names / "busy").unlink()
-            for name in names:
-                (mount.path / name).stat()
-            sync(mount.path)
+            take_write_leases(mount.path, names)
             (link.answers if loses_answers else link.requests).clear()
-            worker = threading.Thread(target=lambda: (work(mount.path), is_done.set()))
+            worker = threading.Thread(target=lambda: ((mount.path / "first").mkdir(), work(mount.path)))
             worker.start()
-            if is_done.wait(2):
-                return stack.pop_all(), mount, directory, link, session
-            link.mend()
-            worker.join()
+            worker.join(1)
+            if worker.is_alive():
+                link.mend()
+                return worker.join()
+            # A running mount would soon find the address of the MetaServer itself.
+            mount.process.send_signal(signal.SIGSTOP)
 
-    stack, mount, directory, link, session = until("the changes are queued", attempt)
+            def mend():
+                link.mend()
+                mount.process.send_signal(signal.SIGCONT)
+
+            minfs("mounts", "--end", session)
+            if loses_answers or "first" not in os.listdir(directory):
+                return stack.pop_all(), mount, directory, mend
+            return mend()
+
+    stack, mount, directory, mend = until("the changes are queued", attempt, seconds=3 * EVENTUALLY)
     with stack:
-        ending = start(PROGRAM, "mounts", "--end", session)
-        until("the session ends", lambda: not session_of(mount.path))
-        ended(ending)
-        yield mount, directory, link.mend
+        yield mount, directory, mend
 
 
 def save(path, content):
@@ -125,7 +138,6 @@ STORED = {"new": b"new", "rewritten": b"mine", "saved": b"mine", "private": b"ol
 def closed_files_are_stored_after_an_outage(a, b):
     for loses_answers in (False, True):
         with cut_off(a, NAMES, everyday_work, loses_answers=loses_answers) as (mount, directory, mend):
-            assert loses_answers or sorted(os.listdir(directory)) == sorted(NAMES)
             mend()
             assert contents(mount.path) == STORED
             sync(mount.path)
@@ -155,29 +167,28 @@ def newer_work_of_others_is_kept_beside_conflict_copies(a, b):
         assert contents(mount.path) == contents(directory) == theirs | copies | {"d/large": LARGE}
         assert [path.stat().st_mode & 0o777 for path in directory.glob("rewritten (*")] == [0o600]
         assert "./saved is in conflict" in mount.log.read_text()
-        with contextlib.suppress(OSError):
-            sync(mount.path)
 
 
 @check
 def changes_under_a_lost_lock_get_no_real_name(a, b):
     def lock(top):
-        held.append(os.open(top / "db/main", os.O_RDONLY))
-        fcntl.flock(held[-1], fcntl.LOCK_EX)
+        hold = "import fcntl, os, sys; fcntl.flock(os.open(sys.argv[1], os.O_RDONLY), fcntl.LOCK_EX); print(flush=True); input()"
+        holders.append(python(hold, top / "db/main"))
+        holders[-1].stdout.readline()
 
     def transaction(top):
         (top / "db/journal").write_bytes(b"undo")
         (top / "db/log").unlink()
         (top / "elsewhere").write_bytes(b"new")
 
-    held = []
+    holders = []
     with cut_off(a, ["db/main", "db/log"], transaction, before=lock) as (mount, directory, mend):
         mend()
         refused(EIO, sync, mount.path)
-        refused(EIO, os.close, held[-1])
         assert contents(directory) == {"db/main": b"old", "db/log": b"old", "db/journal (conflict)": b"undo", "elsewhere": b"new"}
-        with contextlib.suppress(OSError):
-            sync(mount.path)
+    for holder in holders:
+        print(file=holder.stdin, flush=True)
+        ended(holder)
 
 
 @check
@@ -187,8 +198,6 @@ def no_change_follows_a_refused_one(a, b):
         mend()
         refused(EIO, sync, mount.path)
         assert (directory / "saved").read_bytes() == b"old"
-        with contextlib.suppress(OSError):
-            sync(mount.path)
 
 
 main()
