@@ -28,6 +28,8 @@ mod messages;
 pub mod modes;
 pub mod objects;
 pub mod path;
+#[cfg(feature = "planted-bugs")]
+pub mod planted;
 pub mod sign_on;
 pub mod transport;
 

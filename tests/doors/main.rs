@@ -16,4 +16,3 @@ mod process;
 mod servers;
 #[path = "../support/mod.rs"]
 mod support;
-mod undo_model;

@@ -42,8 +42,6 @@ pub mod log_store;
 pub mod network;
 pub mod patience;
 mod pipeline;
-#[cfg(feature = "planted-bugs")]
-pub mod planted;
 pub mod ports;
 pub mod read_index;
 pub mod recovery;

@@ -1,9 +1,9 @@
-//! Deliberate bugs in the leader, which check that the tests can detect such bugs; see [`minfs_raft::planted`].
+//! Deliberate bugs in the leader, which check that the tests can detect such bugs; see [`minfs_proto::planted`].
 
 use std::time::Duration;
 
 use minfs_proto::ids::InodeId;
-use minfs_raft::planted::is_planted;
+use minfs_proto::planted::is_planted;
 use minfs_raft::server::Raft;
 use minfs_raft::types::{Batch, BatchOutcome, TypeConfig};
 use minfs_state::domain::command::{ClientOp, Command, Op, Outcome};

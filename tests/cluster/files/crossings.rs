@@ -13,6 +13,11 @@ use crate::support::skip::root_or_skip;
 
 #[test]
 fn every_door_agrees_with_the_model() {
+    run_model("tests/crossings/main.py", "MINFS_CROSSINGS");
+}
+
+/// Runs a model that needs root, FUSE and boto3, with the arguments in the environment variable `variable`.
+pub(super) fn run_model(script: &str, variable: &str) {
     let _turn = standalone::turn();
     if !root_or_skip() {
         return;
@@ -20,10 +25,10 @@ fn every_door_agrees_with_the_model() {
     let (Some(points), Some(modules)) = (MountPoints::new(), modules()) else {
         return;
     };
-    let arguments = std::env::var("MINFS_CROSSINGS").unwrap_or_default();
+    let arguments = std::env::var(variable).unwrap_or_default();
     let mut command = Command::new("python3");
     command
-        .arg("tests/crossings/main.py")
+        .arg(script)
         .args(arguments.split_whitespace())
         .env("PYTHONPATH", modules)
         .env("MINFS_BIN_DIR", program("minfs").parent().unwrap())

@@ -12,5 +12,6 @@ pub(crate) mod quotas;
 pub(crate) mod ranges;
 pub(crate) mod reader;
 pub(crate) mod stand_ins;
+pub(crate) mod undo_model;
 pub(crate) mod watch;
 pub(crate) mod writer;

@@ -306,7 +306,7 @@ impl Newest {
 
     fn flush(&self) -> io::Result<()> {
         #[cfg(feature = "planted-bugs")]
-        if crate::planted::is_planted("skip-fsync") {
+        if minfs_proto::planted::is_planted("skip-fsync") {
             return Ok(());
         }
         self.file.sync_data()

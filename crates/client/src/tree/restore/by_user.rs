@@ -77,6 +77,10 @@ pub(super) fn take_back(changes: &Changes, user: &str) -> TakeBack {
         let [.., last] = stays else { continue };
         let events = events_of(stays, from);
         let other = events.iter().rposition(|event| event.user != user);
+        #[cfg(feature = "planted-bugs")]
+        let other = other.filter(|_| {
+            !minfs_proto::planted::is_planted("by-reverts-others") || events.iter().all(|it| it.user != user)
+        });
         let own = &events[other.map_or(0, |other| other + 1)..];
         let has_own_before = events[..other.unwrap_or(0)]
             .iter()

@@ -151,6 +151,13 @@ pub(super) fn refill(changes: &Changes) -> Option<Refill> {
         .find(|it| it.effect == Effect::Deleted && it.at.number() > quiet_since.number());
     let at = next?.at.before();
     let last_pause = pauses.next_back().map_or(0, |pause| pause[1].number());
+    #[cfg(feature = "planted-bugs")]
+    if minfs_proto::planted::is_planted("pause-ends-deletion") && last_pause > 0 {
+        return Some(Refill {
+            at: Moment::of_change(last_pause).before(),
+            ..Refill::default()
+        });
+    }
     let earlier = deletions
         .iter()
         .filter(|it| (at.number() + 1..last_pause).contains(&it.at.number()));

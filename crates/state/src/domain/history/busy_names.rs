@@ -97,6 +97,8 @@ impl BusyNames {
         is_short: bool,
         chosen: &mut Vec<ExpiryKey>,
     ) -> Result<bool, T::Error> {
+        #[cfg(feature = "planted-bugs")]
+        let is_short = is_short || minfs_proto::planted::is_planted("thin-in-first-hour");
         let has_more = if is_short {
             // The first cursor stays, because the newest versions may get their successors later.
             let early = self.early.get_or_insert_with(|| self.aged.clone());
@@ -182,6 +184,10 @@ fn is_superseded<T: ReadTables>(
     key: &ExpiryKey,
     work: &mut usize,
 ) -> Result<bool, T::Error> {
+    #[cfg(feature = "planted-bugs")]
+    if minfs_proto::planted::is_planted("never-thin") {
+        return Ok(false);
+    }
     let Some(past) = past_at(tables, key)? else {
         return Ok(false);
     };

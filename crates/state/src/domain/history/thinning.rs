@@ -140,6 +140,14 @@ pub(crate) fn is_promised<T: ReadTables>(
 ) -> Result<bool, T::Error> {
     let since = entry.first();
     let counters = tables.counters()?;
+    #[cfg(feature = "planted-bugs")]
+    if minfs_proto::planted::is_planted("thin-snapshots") {
+        return Ok(counters.corrections.minute_in(since, until));
+    }
+    #[cfg(feature = "planted-bugs")]
+    if minfs_proto::planted::is_planted("thin-whole-minutes") {
+        return tables.snapshot_in(since, until);
+    }
     // An entry that was valid at the horizon is kept. Its predecessor may already have expired, so only this entry can
     // show the state at the horizon.
     let stood_at_horizon = (since..until).contains(&counters.horizon);

@@ -403,6 +403,10 @@ fn is_amendment<T: ReadTables>(
     old: &Entry,
     revision: Revision,
 ) -> Result<bool, T::Error> {
+    #[cfg(feature = "planted-bugs")]
+    if minfs_proto::planted::is_planted("drop-quick-save") && follows_within(context, old, PAUSE_MS) {
+        return Ok(!is_promised(tables, context.now_ms, old, context.stamp)?);
+    }
     let goes_on = goes_on(context, old, revision);
     let is_same_step = match revision {
         Revision::Content { .. } => goes_on && follows_within(context, old, PAUSE_MS),

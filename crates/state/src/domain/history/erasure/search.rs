@@ -287,6 +287,10 @@ impl Search {
         key: ExpiryKey,
         path: usize,
     ) -> Result<(), T::Error> {
+        #[cfg(feature = "planted-bugs")]
+        if minfs_proto::planted::is_planted("erasure-spares-former-names") {
+            return Ok(());
+        }
         let Some(past) = past_at(tables, &key)?.filter(|_| !self.is_erased(&key)) else {
             return Ok(());
         };
@@ -352,6 +356,10 @@ impl Search {
 
     /// Notes an entry that holds content of a path, unless it is erased, now or later in the search.
     fn add_holder(&mut self, key: ExpiryKey, path: usize) {
+        #[cfg(feature = "planted-bugs")]
+        if minfs_proto::planted::is_planted("erasure-spares-former-names") && key.until != Stamp::PRESENT {
+            return;
+        }
         if !self.is_erased(&key) {
             self.holders.entry(path).or_default().push(key);
         }

@@ -225,6 +225,10 @@ impl Timeline {
         since: Stamp,
         is_whole: bool,
     ) -> Result<bool, T::Error> {
+        #[cfg(feature = "planted-bugs")]
+        if minfs_proto::planted::is_planted("timeline-ends-at-rename") {
+            return Ok(false);
+        }
         let Some((index, link)) = way.iter().enumerate().find(|(_, link)| link.since == since) else {
             return Ok(false);
         };
