@@ -30,7 +30,8 @@
 
 /* What the test orders, in a file that both have mapped: milliseconds that are added to the clock,
    milliseconds that a flush takes, how many more calls there are until the power goes out (0: it
-   does not), and how the disk fails. */
+   does not), how the disk fails, and milliseconds that are added to the monotonic clock. The file may
+   end before the last order, which then reads as 0. */
 static volatile int64_t *orders;
 
 /* `Failure` in tests/faults/machine.rs. */
@@ -55,7 +56,7 @@ static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
     const char *path = getenv("MINFS_FAULTS_PRELOAD");
     int file = path ? open(path, O_RDWR | O_CLOEXEC) : -1;
     if (file < 0) return;
-    void *mapped = mmap(nullptr, 4 * sizeof *orders, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+    void *mapped = mmap(nullptr, 5 * sizeof *orders, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
     close(file);
     if (mapped == MAP_FAILED) return;
     char name[PATH_MAX];
@@ -74,8 +75,9 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
     static int (*real)(clockid_t, struct timespec *);
     if (!real) real = (int (*)(clockid_t, struct timespec *))dlsym(RTLD_NEXT, "clock_gettime");
     int result = real(clock, time);
-    if (result == 0 && (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE)) {
-        int64_t shifted = (int64_t)time->tv_sec * 1000000000 + time->tv_nsec + shift() * 1000000;
+    bool is_wall = clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE;
+    if (result == 0 && orders && (is_wall || clock == CLOCK_MONOTONIC)) {
+        int64_t shifted = (int64_t)time->tv_sec * 1000000000 + time->tv_nsec + (is_wall ? shift() : orders[4]) * 1000000;
         time->tv_sec = shifted / 1000000000;
         time->tv_nsec = shifted % 1000000000;
     }
