@@ -172,6 +172,12 @@ def all_parts(full: bool) -> dict[str, Part]:
             larger(f"MINFS_CROSSINGS='--walks locked-files folders buckets --seeds {size(30, 500)} --operations 60'", cluster, "crossings::"),
             tools="fuse s3", root=True,
         ),
+        "undo": Part(
+            "the nine properties of undo against an oracle: two users, all doors, and hours of a clock that the test sets",
+            larger(f"MINFS_UNDO='--seeds {size(20, 300)} --rounds 2'", cluster, "undo_model::"),
+            larger("MINFS_UNDO='--saves 1000'", cluster, "undo_model::"),
+            tools="fuse s3", root=True,
+        ),
         "events": Part(
             "random changes through all doors, while gateways and servers are killed and the webhook fails",
             Step(f"MINFS_EVENT_SEEDS={size(4, 40)} " + ignored(cluster, "integrations::events").command, "integrations::events"),
@@ -215,12 +221,13 @@ def all_parts(full: bool) -> dict[str, Part]:
         "install-cargo": Part("cargo install --locked; a release build", Step("python3 -u tests/install/cargo.py"), root=True),
         "s3-clients": Part("the S3 clients of the manual; it builds two", Step("scripts/s3-compatibility.sh"), tools="s3-clients"),
         "planted-bugs": Part(
-            "the fault suite must find known bugs; it builds debug servers that have them",
+            "the fault suite and the model of undo must find known bugs; it builds debug servers that have them",
             larger(
                 "MINFS_BIN_DIR=", "--features minfs/planted-bugs --test faults --test power_loss",
                 "planted_bugs_are_caught the_test_detects_a_node",
             ),
-            tools="network", root=True,
+            larger("MINFS_BIN_DIR= MINFS_UNDO='--planted --seeds 5'", f"--features minfs/planted-bugs {cluster}", "undo_model::"),
+            tools="network fuse s3", root=True,
         ),
         "fuzz": Part("all fuzz targets, which it builds", Step(f"scripts/checks/fuzz.sh --seconds {size(5, 60)}")),
     }

@@ -10,12 +10,12 @@ from world import BUCKET, FILES, TOP
 def erase(world, path):
     """Property 7. Returns whether the erasure says that it is complete."""
     oracle, user = world.oracle, world.anybody()
-    before, related = oracle.now.values(), oracle.related(path)
-    was_certain = any(path in state.tree.keys() - state.doubtful and state.value(path) in oracle.lasting() for state in oracle.states[-1:])
+    before, related, lasting = oracle.now.values(), oracle.related(path), oracle.lasting()
+    has_history = any(state.value(path) in lasting for state in oracle.states)
     done = user.command.attempt("rm", "--forever", "-r", path)
     said = done.stderr.decode()
     is_elsewhere = any(not is_within(it, path) for _, it in related)
-    is_explained = {0: True, 3: not was_certain, 5: is_elsewhere and BUCKET in said.partition("held")[2]}.get(done.returncode)
+    is_explained = {0: True, 3: not has_history, 5: is_elsewhere and BUCKET in said.partition("is also in")[2]}.get(done.returncode)
     require(7, is_explained, f"the erasure of {path} has the exit code {done.returncode}: {said}")
     is_complete = done.returncode == 0
     secrets = oracle.erase(path, is_complete)

@@ -1,4 +1,4 @@
-"""Tests the nine properties of undo, which docs/design/semantics.md lists, against an oracle.
+"""Tests the nine properties of undo, which CONTRIBUTING.md lists, against an oracle.
 
 Two users work through the command, a mount, S3 and the console. Each seed starts its own `minfs server` from MINFS_BIN_DIR,
 or the debug build. It needs root, FUSE, a C compiler, and the modules of `scripts/setup.sh s3`.

@@ -58,8 +58,9 @@ class State:
     # Whether the operation took several changes.
     is_gradual: bool = False
     snapshot: str | None = None
-    # The paths that an erasure may have taken.
+    # The paths that an erasure may have taken, and those of them that it must have taken.
     doubtful: set[str] = field(default_factory=set)
+    erased: set[str] = field(default_factory=set)
 
     @property
     def moment(self):
@@ -72,6 +73,8 @@ class State:
         return {path: entry.value for path, entry in self.tree.items()}
 
     def allowed(self, path):
+        if path in self.erased:
+            return {None}
         return {self.value(path), None} if path in self.doubtful else {self.value(path)}
 
     def name(self, path):
@@ -162,13 +165,11 @@ class Oracle:
     def erase(self, erased, is_complete):
         """Returns the saves that no read may find any more."""
         own = [entry for state in self.states for path, entry in state.tree.items() if is_within(path, erased)]
-        secrets = set().union(*(entry.origins for entry in own)) if is_complete else set()
+        secrets = self.lasting() & set().union(*(entry.origins for entry in own)) if is_complete else set()
         for state, path in self.related(erased):
             self.doubtful.add(state.value(path))
             state.doubtful.add(path)
             if is_complete and (is_within(path, erased) or state.value(path) in secrets):
-                # The cached names keep counting the erased saves, which may have pushed out others.
-                state.files_by_name  # noqa: B018
-                del state.tree[path]
+                state.erased.add(path)
         self.after_erasure = len(self.states)
         return secrets

@@ -20,13 +20,13 @@ def restore(world, path, *options):
     after = world.oracle.now
     keys = ["at", "brought_back", "reverted", "deleted", "skipped", "error"]
     require(6, (foreseen_code, *map(plan.get, keys)) == (code, *map(report.get, keys)), f"the dry run says {plan}, the restore {report}")
-    planned = {it["path"]: it["action"] for it in plan.get("changes", [])}
+    planned = {it["path"]: it["action"] for it in plan.get("changes", []) if it["action"] != "skip"}
     for it in sorted(before.tree | after.tree | planned):
         if it not in before.tree or it not in after.tree:
-            actions = ["create" if it in after.tree else "delete"] if before.value(it) != after.value(it) else []
+            actions = ["bring back" if it in after.tree else "delete"] if before.value(it) != after.value(it) else []
         else:
-            # A change of attributes counts as a replacement, too.
-            actions = ["replace"] if before.value(it) != after.value(it) else ["replace", None]
+            # A change of attributes is reverted, too.
+            actions = ["revert"] if before.value(it) != after.value(it) else ["revert", None]
         is_in_deleted = it not in after.tree and any(is_within(it, top) for top in planned if planned[top] == "delete")
         require(6, planned.get(it) in actions or is_in_deleted, f"{it} went from {before.value(it)} to {after.value(it)}, with the plan {planned}")
         is_near = is_within(it, path) or is_within(path, it) and it not in before.tree
