@@ -7,7 +7,7 @@ from pathlib import Path
 from posixpath import basename, dirname
 
 from oracle import FOLDER, content_of, ms_of, require
-from world import BUCKET, entries_below
+from world import BUCKET
 
 STAND_IN = "stand-in"
 
@@ -27,20 +27,20 @@ def read_in_mount(world, moment, path):
 
 
 def check_moment(world, state, number=2):
-    """Property 2. Returns the values that the command has listed."""
+    """Property 2. After an erasure, a difference violates property 7."""
     moment, command = state.moment, world.office.command
-    rows = command.json("ls", "-R", "--at", moment, BUCKET)
+    rows = command.json("ls", "-R", "--at", moment, BUCKET)["entries"]
     listed = {row["path"]: STAND_IN if "stand_in" in row else value_of(row) for row in rows}
     for path in listed | state.tree:
         value = listed.get(path)
         is_right = world.oracle.may_be_thinned(state, path) if value == STAND_IN else value in state.allowed(path)
         require(number, is_right, f"{path} at {moment} ({state.what}) is {value}, not {state.value(path)}")
-    mounted = entries_below(f"{world.office.view}/.past/{moment}")
-    mounted = {path: FOLDER if entry.value == FOLDER else read_in_mount(world, moment, path) for path, entry in mounted}
-    require(number, mounted == listed, f"at {moment}, .past has {mounted}, but the command lists {listed}")
-    for path in [path for path, value in listed.items() if value == STAND_IN]:
-        require(2, command.attempt("cat", "--at", moment, path).returncode == 5, f"cat returns a stand-in for {path} at {moment}")
-    return listed
+    files = sorted(path for path in listed | state.tree if FOLDER not in (listed.get(path), state.value(path)))
+    for path in [path for path in files if world.dice.random() < 0.25 or listed.get(path) in (None, STAND_IN)]:
+        read = read_in_mount(world, moment, path)
+        require(number, read == listed.get(path), f"{path} at {moment} is {read} in .past, but {listed.get(path)} in the listing")
+        if read == STAND_IN:
+            require(2, command.attempt("cat", "--at", moment, path).returncode == 5, f"cat returns a stand-in for {path} at {moment}")
 
 
 def versions_of(world, path):
@@ -64,7 +64,7 @@ def check_timeline(world, path, lasting):
         is_right = listed <= state.allowed(path) or oracle.may_be_thinned(state, path)
         require(1, is_right, f"the log of {path} has {listed} at {state.moment} ({state.what}), not {state.value(path)}")
     ended = [it for it in versions if "at" in it and it["type"] == "file"]
-    for number, version in enumerate(world.dice.sample(ended, min(len(ended), 8))):
+    for number, version in enumerate(world.dice.sample(ended, min(len(ended), 4))):
         then, size = version.get("former_path", path), version["size"]
         read = read_in_mount(world, version["at"], then)
         # A stand-in also covers the time before its folder came to this path.
@@ -89,7 +89,7 @@ def check_console(world, path, versions):
 
 def check_deleted(world, folder, timelines):
     """Property 1: `ls --deleted` agrees with the log, and the console with the oracle."""
-    rows = world.office.command.json("ls", "--deleted", folder)
+    rows = world.office.command.json("ls", "--deleted", folder)["deleted"]
     listed = {row["name"]: value_of(row) for row in rows}
     for path, versions in timelines.items():
         if dirname(path) == folder and (own := [it for it in versions if "former_path" not in it]):

@@ -3,7 +3,6 @@
 import shlex
 import subprocess
 import time
-from posixpath import dirname
 
 from oracle import FOLDER, is_within, ms_of, require
 from reads import versions_of
@@ -170,31 +169,34 @@ def of_one_user(world):
     for it in world.dice.sample([user, other], 2):
         world.save(shared, user=it)
     changes = {path: oracle.changes(path, since) for path in oracle.paths() if is_within(path, TOP)}
+    folders = {path for path in changes if any(state.value(path) == FOLDER for state in oracle.states)}
     before, code, report = restore(world, TOP, "--at", since.moment, "--by", user.name)
-    spared = {it["path"]: it for it in report["spared"]}
-    conflicts = [it for it in spared.values() if it["conflict"]]
+    spared = {it["path"] for it in report["spared"]}
+    conflicts = {it["path"]: it["why"] for it in report["spared"] if it["conflict"]}
     require(9, code == 5 or not conflicts, f"the restore leaves {conflicts}, with the exit code {code}")
 
     def source(path):
         found = before
-        for state, name in reversed(changes.get(path, [])):
+        for state, name in reversed(changes[path]):
             if name != user.name:
                 break
             found = state
         return found
 
     def expected(path):
-        is_in_lost_folder = any(source(it).value(it) is None for it in changes if is_within(dirname(path), it) and source(it) is before)
-        if FOLDER in (before.value(path), source(path).value(path)):
-            return {FOLDER, source(path).value(path), before.value(path)} if source(path) is not before else {before.value(path)}
-        if any(name != user.name for _, name in changes.get(path, [])) and any(state.value(path) != FOLDER for state, _ in changes[path]):
-            require(9, path in spared, f"{other.name} has changed {path}, which the restore does not list")
-        is_left = path in spared and (is_in_lost_folder or "outside" in spared[path]["why"])
-        return {source(path).value(path), before.value(path)} if is_left else {source(path).value(path)}
+        wanted, now = source(path).value(path), before.value(path)
+        if path in folders:
+            # A folder also stays, or comes back, for the files in it.
+            return {wanted, FOLDER}
+        is_shared = any(name != user.name for _, name in changes[path])
+        require(9, path in spared or not is_shared, f"{other.name} has changed {path}, which the restore does not list")
+        is_in_lost_folder = any(source(it) is before and it not in before.tree for it in folders if is_within(path, it))
+        is_left = path in conflicts and (is_in_lost_folder or "outside" in conflicts[path])
+        return {now} if is_left else {wanted}
 
     is_thinned = any("stand-ins" in str(it) or "thinned out" in str(it) for it in report["failed"])
     require(9, len(report["failed"]) == len(conflicts) + is_thinned, f"the restore has failed: {report['failed']}")
-    for path in [path for path in changes if source(path) is before and before.value(path) != FOLDER]:
+    for path in [path for path in changes if source(path) is before and path not in folders]:
         require(9, oracle.now.value(path) == before.value(path), f"{path} has changed, although {user.name} did not change it last")
     compare(world, 9, TOP, before, 5 * is_thinned, expected, lambda path: [source(path)])
     reverse_at_times(world, before, report)
