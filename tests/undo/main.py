@@ -71,12 +71,14 @@ def story(world, rounds, saves):
     serve(11)
     work(mistakes[::2])
     serve(30)
-    speeds = losses.write_at_two_speeds(world, saves)
-    check_history(world, 5 * rounds)
-    losses.let_an_hour_pass(world, *speeds)
-    check_history(world, 5 * rounds)
+    # Versioning keeps every save.
+    if not world.has_versioning:
+        speeds = losses.write_at_two_speeds(world, saves)
+        check_history(world, 4 * rounds)
+        losses.let_an_hour_pass(world, *speeds)
+    check_history(world, 4 * rounds)
     work(mistakes[1::2])
-    check_history(world, 5 * rounds)
+    check_history(world, 4 * rounds)
 
 
 def run(seed, rounds, saves, bug=""):

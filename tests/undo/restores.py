@@ -73,7 +73,7 @@ def interrupt(world, path, *options):
         except subprocess.TimeoutExpired:
             process.kill()
     # This change follows those that the restore has sent.
-    user.command.run("touch", "/barrier")
+    user.command.run("touch", f"/barrier-{len(world.oracle.states)}")
     world.record(f"an interrupted restore {shlex.join(options)} {path}", user, is_gradual=True)
 
 
@@ -149,10 +149,16 @@ def after_a_deletion(world):
         place = f"{BUCKET}/trash/folder-{len(world.oracle.states)}"
         world.rename(top, place)
     while left := [path for path in world.tree if is_within(path, place)]:
-        world.delete(dice.choice(sorted(set(left) - {place}) or [place]))
+        had_files = world.files(place)
+        world.delete(dice.choice(sorted(set(left) - {place}) * 3 + [place]))
         if dice.random() < 0.5:
             world.pause()
     before, report = by_default(world, dice.choice([top, place]))
+    if had_files and report.get("alternative"):
+        # A folder that still had files comes back with only those, and with the command for the rest.
+        user = world.anybody()
+        user.command.run(*shlex.split(report["alternative"])[1:])
+        world.record(report["alternative"], user, is_gradual=True)
     for path in [path for path in whole.tree if is_within(path, top) and whole.value(path) != FOLDER]:
         back = report.get("restored", top) + path.removeprefix(top)
         require(5, world.oracle.now.value(back) == whole.value(path), f"{back} is {world.oracle.now.value(back)}, not {whole.value(path)}")

@@ -29,7 +29,10 @@ class World:
         self.office, self.clock, self.dice = office, office.clock, random.Random(seed)
         self.oracle, self.saves = Oracle(office.clock), 0
         self.anybody().s3.client.create_bucket(**place(BUCKET))
-        self.record("create the bucket")
+        self.has_versioning = seed % 4 == 0
+        if self.has_versioning:
+            self.anybody().s3.call("put_bucket_versioning", BUCKET, VersioningConfiguration={"Status": "Enabled"})
+        self.record("create the bucket" + " with versioning" * self.has_versioning)
 
     @property
     def tree(self):
@@ -90,6 +93,18 @@ class World:
             self.record(f"save {size} as {path} through the {door}", user, tree=tree, has_moment=not left)
         require(3, self.oracle.now.value(path) == size, f"{path} is not its last save")
 
+    def save_while_open(self, path):
+        """An `fsync` and a pause end each save."""
+        user = self.anybody()
+        with open(user.mount.point + path, "r+b", buffering=0) as file:
+            for _ in range(2):
+                self.saves += 1
+                file.truncate(0)
+                os.pwrite(file.fileno(), content_of(self.saves), 0)
+                os.fsync(file)
+                self.record(f"save {self.saves} as {path}, which stays open", user)
+                self.pause()
+
     def rename(self, source, path, user=None):
         user = user or self.anybody()
         self.make_parents(user, path)
@@ -110,7 +125,7 @@ class World:
         file = dice.choice(self.files() or [None])
         folder = dice.choice([path for path in self.folders() if path != TOP] or [None])
         other = dice.choice([path for path in FOLDERS if path not in self.tree] or [None])
-        match dice.randrange(16):
+        match dice.randrange(17):
             case 0 | 1 if file:
                 self.save(file, dice.randint(1, 4))
             case 2 | 3 if file and file != free:
@@ -133,5 +148,7 @@ class World:
                 self.delete(file, user)
             case 11:
                 dice.choice([self.snapshot, self.whole_minute, self.pause])()
+            case 12 if file:
+                self.save_while_open(file)
             case _:
                 self.save(free)
