@@ -458,11 +458,19 @@ fn revise_name<T: Tables>(
         let (ended_by, role) = match revision {
             // An intermediate state of a file that is still being written does not count as an S3 object version.
             Revision::Content { .. }
-                if goes_on(context, &old, revision)
-                    && (is_unfinished(context, &old, entry.size, revision)
-                        || versioning_at(tables, directory, name)?.is_some()) =>
+                if goes_on(context, &old, revision) && is_unfinished(context, &old, entry.size, revision) =>
             {
                 (Change::Replaced, Role::NONE)
+            }
+            // Neither does a save of a file that stays open. But it is a save, which a restore must not skip.
+            Revision::Content { .. }
+                if goes_on(context, &old, revision) && versioning_at(tables, directory, name)?.is_some() =>
+            {
+                let role = Role {
+                    no_marker: context.format < WITH_EVERY_SAVE,
+                    ..Role::NONE
+                };
+                (Change::Replaced, role)
             }
             Revision::Content { .. } => (Change::Replaced, Role::default()),
             Revision::Attributes

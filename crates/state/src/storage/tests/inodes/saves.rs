@@ -1,6 +1,8 @@
 //! What a save is, and which versions the leader thins out later.
 
-use super::undo::{of_format, text, write};
+use minfs_proto::objects::object_keys::VERSIONING;
+
+use super::undo::{of_format, set, text, write};
 use super::*;
 use crate::domain::formats::WITH_EVERY_SAVE;
 use crate::domain::history::busy_names::{BusyNames, KEPT_SAVES, MAX_SAVES};
@@ -96,6 +98,21 @@ fn in_an_open_file_a_pause_keeps_the_version_and_with_an_fsync_it_ends_the_save(
             "{pause_ms} ms, synced: {is_synced}, {next:?}"
         );
     }
+}
+
+#[test]
+fn with_versioning_a_save_of_an_open_file_is_a_save_but_no_s3_version() {
+    let mut rig = of_format(WITH_EVERY_SAVE);
+    let session = rig.open_session();
+    rig.all([mkdir("/b"), set("/b", VERSIONING, "Enabled")]);
+    rig.step(session, touch("/b/f")).unwrap();
+    let file = rig.handle("/b/f");
+    rig.step(session, write(&file, Some("22"), true, true)).unwrap();
+    rig.now += 1100;
+    rig.step(session, write(&file, Some("333"), true, false)).unwrap();
+    let mut past = decoded(&dump(&rig.storage)).past.into_values().flatten();
+    let save = past.find(|it| it.entry.is_file() && it.entry.size == 2).unwrap();
+    assert!(!save.is_interim() && !save.is_version() && !save.is_marker());
 }
 
 #[test]
