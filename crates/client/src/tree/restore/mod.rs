@@ -296,13 +296,14 @@ impl Prepared {
             if let Ok(Ok(changes)) = tokio::time::timeout(SEARCH, changes).await
                 && let Some(refill) = refill(&changes)
             {
+                let at = refill.before_all_deletions();
                 let is_missing = |stays: &&[Stay]| {
                     stays.last().is_some_and(|last| {
-                        !last.is_folder && (refill.at.number() + 1..=self.at.number()).contains(&last.until())
+                        !last.is_folder && (at.number() + 1..=self.at.number()).contains(&last.until())
                     })
                 };
                 let count = changes.paths().filter(is_missing).count() as u64;
-                self.alternative = (count > 0).then_some(Alternative::MoreFiles(count, refill.at));
+                self.alternative = (count > 0).then_some(Alternative::MoreFiles(count, at));
             }
             return Ok(());
         }

@@ -98,6 +98,8 @@ pub(super) fn is_litter(path: &str) -> bool {
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Refill {
     pub(super) at: Moment,
+    /// The last write below the folder.
+    pub(super) written: Moment,
     /// The files that were deleted before `at` and come back, too, by the moment that each is taken from.
     pub(super) added: BTreeMap<u64, Selection>,
     /// The files that come back although a pause or a write followed their deletion, so that it may have been meant.
@@ -106,6 +108,17 @@ pub(super) struct Refill {
     pub(super) left_out: Option<(u64, Moment)>,
     /// Whether the last write has expired from the history, so that the deletion may have begun before the history does.
     pub(super) is_open_ended: bool,
+}
+
+impl Refill {
+    /// Returns one moment that has all the files that were deleted after the last write and come back.
+    pub(super) fn before_all_deletions(&self) -> Moment {
+        if self.added.range(self.written.number()..).next().is_some() {
+            self.written
+        } else {
+            self.at
+        }
+    }
 }
 
 /// Chooses the moment for a folder whose last stay has these `changes`. Returns `None` if no file was deleted from it after
@@ -163,6 +176,7 @@ pub(super) fn refill(changes: &Changes) -> Option<Refill> {
         .filter(|it| (at.number() + 1..last_pause).contains(&it.at.number()));
     let mut refill = Refill {
         at,
+        written,
         is_open_ended: after_write == 0,
         deleted_earlier: earlier.map(|it| it.path.clone()).collect(),
         ..Refill::default()
@@ -258,6 +272,13 @@ mod tests {
         let refill = refill.unwrap();
         assert_eq!(refill.at, Moment::of_change(stamp(9000) - 1));
         assert_eq!(refill.deleted_earlier, ["/a"]);
+    }
+
+    #[test]
+    fn the_offered_moment_has_a_file_that_was_deleted_just_after_the_last_write() {
+        let lines = ["/ 1 a 9001 a", "/early 5 a 40 a", "/late 20 a 9000 a"];
+        let refill = refill(&history(&lines)).unwrap();
+        assert_eq!(refill.before_all_deletions().unix_ms(), 20);
     }
 
     #[test]
