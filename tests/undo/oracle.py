@@ -148,8 +148,12 @@ class Oracle:
 
     def related(self, erased):
         """The states and paths that belong to `erased`, also under other names. Everything else is unrelated."""
-        names = {state.name(erased) for state in self.states if dirname(erased) in state.tree}
         places = [(state, path, entry) for state in self.states for path, entry in state.tree.items()]
+        # A renamed folder brings its history along. So a path leads through every folder that one of its names has had.
+        parents = {None}
+        for part in erased.split("/")[2:]:
+            names = {(parent, part) for parent in parents}
+            parents = {entry.inode for state, path, entry in places if entry.value == FOLDER and state.name(path) in names}
         folders, saves, found = set(), set(), set()
 
         def belongs(state, path, entry):
