@@ -27,7 +27,7 @@ def restore(world, path, *options):
             # A change of attributes is reverted, too.
             actions = ["revert"] if before.value(it) != after.value(it) else ["revert", None]
         is_in_deleted = it not in after.tree and any(is_within(it, top) for top in planned if planned[top] == "delete")
-        require(6, planned.get(it) in actions or is_in_deleted, f"{it} went from {before.value(it)} to {after.value(it)}, with the plan {planned}")
+        require(6, planned.get(it) in actions or is_in_deleted, f"{it} is now {after.value(it)}, against the plan {planned}")
         is_near = is_within(it, path) or is_within(path, it) and it not in before.tree
         require(4, is_near or before.value(it) == after.value(it), f"the restore of {path} has changed {it}")
     return before, code, report
