@@ -6,6 +6,7 @@ import re
 from pathlib import Path
 from posixpath import basename, dirname
 
+from doors import Refused
 from oracle import FOLDER, content_of, ms_of, require
 from world import BUCKET
 
@@ -34,7 +35,7 @@ def check_moment(world, state, number=2):
     for path in listed | state.tree:
         value = listed.get(path)
         is_right = world.oracle.may_be_thinned(state, path) if value == STAND_IN else value in state.allowed(path)
-        require(number, is_right, f"{path} at {moment} ({state.what}) is {value}, not {state.value(path)}")
+        require(number, is_right, f"{path} at {moment} ({state.what}) is {value}, not one of {state.allowed(path)}")
     files = sorted(path for path in listed | state.tree if FOLDER not in (listed.get(path), state.value(path)))
     for path in [path for path in files if world.dice.random() < 0.25 or listed.get(path) in (None, STAND_IN)]:
         read = read_in_mount(world, moment, path)
@@ -48,6 +49,12 @@ def versions_of(world, path):
     code, log = world.office.command.answer("log", path)
     assert code in (0, 3), log
     return log.get("versions", [])
+
+
+def has_lost_its_path(world, version):
+    """A known issue: an erasure has taken the former name of a folder above this version, so no path leads to it."""
+    is_affected = "former_path" in version and version["size"] in world.oracle.doubtful
+    return is_affected and read_in_mount(world, version["at"], version["former_path"]) is None
 
 
 def check_timeline(world, path, lasting):
@@ -66,10 +73,9 @@ def check_timeline(world, path, lasting):
     ended = [it for it in versions if "at" in it and it["type"] == "file"]
     for number, version in enumerate(world.dice.sample(ended, min(len(ended), 4))):
         then, size = version.get("former_path", path), version["size"]
-        read = read_in_mount(world, version["at"], then)
-        if read is None and "former_path" in version and size in oracle.doubtful:
-            # A known issue: an erasure has taken the former name of a folder above it, so no path leads to this version.
+        if has_lost_its_path(world, version):
             continue
+        read = read_in_mount(world, version["at"], then)
         # A stand-in also covers the time before its folder came to this path.
         is_stand_in = ms_of(version["since"]) > ms_of(version["at"])
         require(1, read == (STAND_IN if is_stand_in else size), f"the log of {path} lists {version}, but .past has {read}")
@@ -84,8 +90,13 @@ def check_console(world, path, versions):
     console = world.anybody().console
     page = console.send("GET", "files", params={"path": path}).text
     links = re.findall(r'<p><a href="files(\?.*?)"', page.partition('class="versions"')[2])
-    offered = [len(console.send("GET", f"download{html.unescape(link)}").content) for link in links]
-    listed = {it["size"] for it in versions} - {0}
+    listed = {it["size"] for it in versions if not has_lost_its_path(world, it)} - {0}
+    offered = []
+    for link in links:
+        try:
+            offered.append(len(console.send("GET", f"download{html.unescape(link)}").content))
+        except Refused as refusal:
+            require(1, any(has_lost_its_path(world, it) for it in versions), f"the console offers {link} for {path}: {refusal}")
     is_right = set(offered) - {0} <= listed if "lists the older ones" in page else set(offered) - {0} == listed
     require(1, is_right, f"the console offers {offered} for {path}, but the log lists {sorted(listed)}")
 
