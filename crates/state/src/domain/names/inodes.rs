@@ -403,6 +403,10 @@ fn is_amendment<T: ReadTables>(
     old: &Entry,
     revision: Revision,
 ) -> Result<bool, T::Error> {
+    #[cfg(feature = "planted-bugs")]
+    if minfs_proto::planted::is_planted("drop-quick-save") && follows_within(context, old, PAUSE_MS) {
+        return Ok(!is_promised(tables, context.now_ms, old, context.stamp)?);
+    }
     let goes_on = goes_on(context, old, revision);
     let is_same_step = match revision {
         Revision::Content { .. } => goes_on && follows_within(context, old, PAUSE_MS),
@@ -454,11 +458,19 @@ fn revise_name<T: Tables>(
         let (ended_by, role) = match revision {
             // An intermediate state of a file that is still being written does not count as an S3 object version.
             Revision::Content { .. }
-                if goes_on(context, &old, revision)
-                    && (is_unfinished(context, &old, entry.size, revision)
-                        || versioning_at(tables, directory, name)?.is_some()) =>
+                if goes_on(context, &old, revision) && is_unfinished(context, &old, entry.size, revision) =>
             {
                 (Change::Replaced, Role::NONE)
+            }
+            // Neither does a save of a file that stays open. But it is a save, which a restore must not skip.
+            Revision::Content { .. }
+                if goes_on(context, &old, revision) && versioning_at(tables, directory, name)?.is_some() =>
+            {
+                let role = Role {
+                    no_marker: context.format < WITH_EVERY_SAVE,
+                    ..Role::NONE
+                };
+                (Change::Replaced, role)
             }
             Revision::Content { .. } => (Change::Replaced, Role::default()),
             Revision::Attributes
