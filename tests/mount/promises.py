@@ -16,7 +16,7 @@ from errno import E2BIG, EAGAIN, EDQUOT, EEXIST, EISDIR, ENAMETOOLONG, ENODATA, 
 
 import programs
 from harness import KIB, MIB, ask, check, ended, local, main, minfs, opened, python, refused, remote, run, together, until
-from harness import EVENTUALLY, EXCHANGE, NOREPLACE, copy_file_range, rename, s3, sync, write_durably
+from harness import EVENTUALLY, EXCHANGE, NOREPLACE, copy_file_range, rename, s3, sync, warm, write_durably
 
 
 def content(size, seed=1):
@@ -322,6 +322,8 @@ def a_small_fsync_is_one_log_entry(a, b):
     write_durably(a / "f", expected)
     entries = []
     with opened(a / "f") as file:
+        # Without a lease, an fsync also asks whether the file still has its name.
+        warm(lambda: os.fstat(file))
         for n in range(12):
             at, page = n * 701 * KIB, content(4 * KIB, n)
             before = ask("log-index")
