@@ -377,3 +377,21 @@ async fn a_version_that_an_editor_has_set_aside_follows_the_document() {
     scene.run(&["rm --forever /w /v~"]).await;
     assert_eq!(scene.minfs(&["log", "/v"]).await.0, Exit::NotFound);
 }
+
+#[tokio::test]
+async fn a_folder_that_comes_back_into_a_new_parent_has_no_former_path() {
+    let scene = TestEnv::unused();
+    let lines = [
+        "mkdir -p /c/a",
+        "put /c/a/g one",
+        "rm -r /c",
+        "mkdir /c",
+        "restore /c/a",
+    ];
+    scene.run(&lines).await;
+    let versions = scene.client().await.history("/c/a/g").await.unwrap();
+    assert_eq!(
+        Vec::from_iter(versions.iter().map(|it| it.is_former)),
+        [false, false]
+    );
+}

@@ -303,8 +303,13 @@ impl Timeline {
     ) -> Result<Found, T::Error> {
         let mut former_path = None;
         if branch.follows != Follows::Path {
-            let (own, _) = trace(tables, Demand::UNCHECKED, &self.target, branch.at)?;
-            let is_listed = own.is_ok_and(|own| (own.directory, &own.name) == (directory, &name));
+            let had_own_path = |at| {
+                let (own, _) = trace(tables, Demand::UNCHECKED, &self.target, at)?;
+                Ok::<_, T::Error>(own.is_ok_and(|own| (own.directory, &own.name) == (directory, &name)))
+            };
+            // A directory that was undeleted into a new parent has had no other path meanwhile.
+            let is_listed =
+                had_own_path(branch.at)? || branch.follows == Follows::Inside && had_own_path(since)?;
             if is_listed || !demand.to_read().is_met(tables, directory, &name, Some(&entry))? {
                 return Ok(Found::Nothing);
             }
