@@ -166,6 +166,7 @@ impl Secured {
                 }))
             }
             Rpc::ChangeInSession => ask!(files.change_in_session(v1::SessionRequest {
+                sent_ms: 0,
                 session: 1,
                 number: 1,
                 steps: vec![v1::Step {

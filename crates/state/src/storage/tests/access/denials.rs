@@ -8,7 +8,7 @@ use crate::domain::access::bucket_index::{unsearched, with_settings};
 use crate::domain::access::rights::Access;
 use crate::domain::command::{Credential, Limit, Subject, UserChange, UserOp};
 use crate::domain::formats::WITH_DENIALS;
-use crate::domain::history::read_versions::place_at;
+use crate::domain::history::resolve::place_at;
 use crate::domain::state::Right;
 use crate::storage::tests::*;
 
