@@ -203,13 +203,13 @@ impl BackupLocation {
                 Some(newest) => newest.clone(),
                 None => self.find(name.clone(), needs_content).await?,
             };
-            // Anybody who can write to the location can add an unencrypted backup, or put one in the place of another.
+            // Anybody who can write to the location can add an unencrypted backup to the encrypted ones.
             if self.has_key() && manifest.key_id.is_none() {
                 let lacks = format!(
                     "{self}/{} is not encrypted, so the key does not prove who made it",
                     manifest.name
                 );
-                if name.is_none() {
+                if name.is_none() && readable.clone().any(|it| it.key_id.is_some()) {
                     return Err(Error::Key(format!("{lacks}. To take it all the same, name it")));
                 }
                 newer.push(format!("{lacks}."));

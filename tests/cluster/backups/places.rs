@@ -197,4 +197,16 @@ fn a_backup_of_the_first_format_opens() {
             super::tree_of(&dir.path().join("tree"))
         );
     }
+
+    // An unencrypted backup becomes the newest one among encrypted ones.
+    let place = dir.path().join("encrypted");
+    std::fs::remove_file(place.join("backup-20261226T193358.983Z.json")).unwrap();
+    run_ok(
+        std::process::Command::new("cp")
+            .args(["-r", "plain/.", "encrypted"])
+            .current_dir(dir.path()),
+    );
+    let copy = dir.path().join("copy");
+    let extract = ["backup", "extract", text(&place), "/tree", text(&copy)];
+    nobody.says(11, "does not prove who made it", &extract);
 }
