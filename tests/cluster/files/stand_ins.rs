@@ -137,7 +137,6 @@ async fn every_command_that_reads_the_past_names_a_stand_in() {
     for arguments in [
         &["cat", "--at", &first, &file][..],
         &["get", "--at", &first, &file, "-"],
-        &["restore", "--at", &first, &file, "--to", "/inexact"],
     ] {
         let output = ended(minfs(&servers, arguments).spawn().unwrap(), arguments[0]);
         assert_eq!(
@@ -146,6 +145,9 @@ async fn every_command_that_reads_the_past_names_a_stand_in() {
             "{output:?}"
         );
     }
+    let inexact = ["restore", "--at", &first, &file, "--to", "/inexact"];
+    let output = ended(minfs(&servers, &inexact).spawn().unwrap(), "restore");
+    assert_eq!(output.status.code(), Some(5), "{output:?}");
     // A snapshot cannot bring the version back, and says so when it is created and when it is read.
     let (_, said) = run(&servers, &format!("snapshot create late --at {first}"));
     assert!(said.contains("may hold a later version"), "{said}");
