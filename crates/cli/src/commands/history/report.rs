@@ -172,7 +172,9 @@ impl Report<'_> {
             let files = counted(summary.stand_ins, "file has", "files have");
             add(
                 &self.seen.to,
-                format!("{files} a later version, because that of the moment was thinned out"),
+                format!(
+                    "{files} a later version, because that of the moment was thinned out (see --stand-ins)"
+                ),
             );
         }
         if self.may_lack_files {

@@ -3,7 +3,7 @@
 //!
 //! The directories of older formats are entered step by step, in the order of their inodes.
 //!
-//! Invariant: from [`WITH_DENIALS`] on, each directory before [`unsearched`] is in the lists that its settings call for. A
+//! Invariant: from [`WITH_DENIALS`] on, each directory before `unsearched` is in the lists that its settings call for. A
 //! list may have further inodes, so the settings themselves decide.
 
 use minfs_leases::Need;
