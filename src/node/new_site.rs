@@ -138,8 +138,8 @@ pub(super) fn record_origin(
     })
 }
 
-/// Removes the keys, users and rights that were taken away after the backup. Returns the paths of the buckets whose public
-/// ACLs are blocked.
+/// Removes the keys, users and rights that were taken away after the backup. Returns a sentence for each bucket whose ACLs
+/// are suspended.
 pub(super) fn repeat_revocations(
     storage: &mut Storage,
     revocations: &Revocations,

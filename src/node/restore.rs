@@ -317,13 +317,8 @@ impl Restoration {
             self.place.read(&self.manifest, put).await?;
             new_site::renew_history(storage)?;
             new_site::record_origin(storage, &epoch.to_string(), &self.manifest)?;
-            let blocked = new_site::repeat_revocations(storage, &self.revocations)?;
-            if !blocked.is_empty() {
-                eprintln!(
-                    "warning: objects may have been made private after this backup, so public ACLs have no effect in {}. To \
-                     allow them again, remove IgnorePublicAcls from the bucket's public access block",
-                    blocked.join(", ")
-                );
+            for suspended in new_site::repeat_revocations(storage, &self.revocations)? {
+                eprintln!("warning: objects may have been made private after this backup, so {suspended}");
             }
             if self.manifest.content.is_some() {
                 new_site::leave_behind(storage, self.is_new_site)?;

@@ -178,7 +178,7 @@ impl Revocations {
         }
     }
 
-    /// Takes the same access away in the restored `tables`. Returns the paths of the buckets whose public ACLs are blocked.
+    /// Takes the same access away in the restored `tables`. Returns a sentence for each bucket whose ACLs are suspended.
     pub(super) fn repeat<T: Tables>(&self, tables: &mut T, now_ms: i64) -> Result<Vec<String>, T::Error> {
         for (name, admission) in &self.revoked {
             match admission {

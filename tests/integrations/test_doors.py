@@ -97,13 +97,21 @@ class Doors(unittest.TestCase):
         self.s3.create_bucket(Bucket="gone")
         self.s3.put_object(Bucket="gone", Key="a", Body=b"text")
         self.site.minfs("public", "--on", "/gone")
+        self.site.add_user("bert")
+        key = self.site.add_key("bert")
+        self.s3.create_bucket(Bucket="his")
+        self.s3.put_object(Bucket="his", Key="a", Body=b"text", GrantRead='id="bert"')
+        sites.client("s3", self.site.endpoint, key).get_object(Bucket="his", Key="a")
         older = self.site.json("backup", "create", place)["name"]
+        self.s3.put_object_acl(Bucket="his", Key="a", ACL="private")
         self.s3.put_object_acl(Bucket="files", Key="a", ACL="private")
         self.site.minfs("rm", "-r", "/gone")
         self.site.minfs("backup", "create", place)
 
         restored = self.start("--restore", place / older)
         self.assertEqual([self.is_public("a", bucket, restored) for bucket in ("files", "gone")], [False, False])
+        bert = sites.client("s3", restored.endpoint, restored.add_key("bert"))
+        self.assertEqual(sites.code_of(bert.get_object, Bucket="his", Key="a"), "AccessDenied")
         restored.s3.put_public_access_block(Bucket="files", PublicAccessBlockConfiguration={"BlockPublicAcls": True})
         self.assertTrue(self.is_public("a", site=restored))
 

@@ -48,6 +48,13 @@ pub fn without_public_acls(stored: &[u8]) -> Option<Vec<u8>> {
     Some(with_block(document, block))
 }
 
+/// Returns the stored settings with which no ACL gives access. Returns `None` if none does anyway.
+pub fn without_acls(stored: &[u8]) -> Option<Vec<u8>> {
+    let mut document = AccessDocument::of(stored).filter(AccessDocument::has_acls)?;
+    document.like_minio.insert(Quirk::IgnoreAcls);
+    Some(document.bytes())
+}
+
 /// Returns the stored settings with a public access block that suspends the bucket's public policy and public ACL.
 /// Returns `None` if neither is public.
 pub fn without_public_access(stored: &[u8]) -> Option<Vec<u8>> {

@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | the user, the time or the listed folder | `aws:username`, `s3:prefix` | It has its real value. |
 //! | the form of an S3 request | `aws:SecureTransport`, the header for encryption | The statement does not apply. The user could choose the allowed form in S3. |
-//! | something that the MetaServers do not know | `aws:SourceIp`, `s3:if-none-match` | The condition holds. |
+//! | something that the MetaServers do not know | `aws:SourceIp`, `aws:Referer`, `s3:if-none-match` | The condition holds. |
 //!
 //! Invariant: in doubt, the request is refused.
 
@@ -92,7 +92,8 @@ impl Request<'_> {
 /// Returns whether `key` describes how an S3 request is sent, and not who sends it or what it does to an object.
 fn describes_form(key: &ConditionKey) -> bool {
     match key {
-        ConditionKey::Header(name) => !["if-match", "if-none-match"].contains(name),
+        // A policy uses a referer or a user agent as a password.
+        ConditionKey::Header(name) => !["if-match", "if-none-match", "referer", "user-agent"].contains(name),
         ConditionKey::Parameter(name) => !["prefix", "versionId"].contains(name),
         ConditionKey::SecureTransport
         | ConditionKey::AuthType
@@ -207,6 +208,10 @@ mod tests {
             (
                 Action::GetObject,
                 json!({"StringEquals": {"s3:ExistingObjectTag/class": "secret"}}),
+            ),
+            (
+                Action::GetObject,
+                json!({"StringNotEquals": {"aws:Referer": "secret"}}),
             ),
             (Action::PutObject, json!({"Null": {"s3:if-none-match": "true"}})),
         ] {

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use minfs_policy::narrowing::{narrowed_access, without_public_access, without_public_acls};
+use minfs_policy::narrowing::{narrowed_access, without_acls, without_public_access, without_public_acls};
 use minfs_proto::ids::InodeId;
 
 use super::admissions::{Admission, Admissions};
@@ -57,8 +57,8 @@ impl S3Limits {
         }
     }
 
-    /// Stores the narrowed values in the restored `tables`. Returns the paths of the buckets in which it has blocked the
-    /// public ACLs.
+    /// Stores the narrowed values in the restored `tables`. Returns a sentence for each bucket in which it has
+    /// suspended ACLs.
     pub fn repeat<T: Tables>(&self, tables: &mut T) -> Result<Vec<String>, T::Error> {
         for (inode, (_, access)) in &self.buckets {
             set_access(tables, *inode, access)?;
@@ -69,7 +69,7 @@ impl S3Limits {
             }
         }
         if self.is_outdated {
-            block_public_acls(tables)
+            suspend_acls(tables)
         } else {
             Ok(Vec::new())
         }
@@ -100,22 +100,34 @@ fn set_access<T: Tables>(tables: &mut T, bucket: InodeId, access: &[u8]) -> Resu
     Ok(())
 }
 
-/// Blocks the public ACLs in each bucket that has an object with one, and returns the paths of those buckets.
-fn block_public_acls<T: Tables>(tables: &mut T) -> Result<Vec<String>, T::Error> {
-    let mut buckets = BTreeSet::new();
+/// Suspends the public ACLs in each bucket that has an object with one, and all ACLs if an object has a grant for a user.
+/// Returns a sentence for each of those buckets.
+fn suspend_acls<T: Tables>(tables: &mut T) -> Result<Vec<String>, T::Error> {
+    // Whether an object in the bucket has a grant for a user.
+    let mut buckets = BTreeMap::<InodeId, bool>::new();
     let mut search = Search::default();
     while let Some(found) = search.step(tables)? {
-        let public = found.iter().filter(|acl| acl.grants.is_public());
-        buckets.extend(public.map(|acl| acl.bucket));
-    }
-    let mut blocked = Vec::new();
-    for bucket in buckets {
-        if let Some(access) = without_public_acls(&settings_of(tables, bucket)?) {
-            set_access(tables, bucket, &access)?;
-            blocked.extend(real_path(tables, bucket, "")?);
+        for acl in found.into_iter().filter(|acl| acl.grants.names_others()) {
+            *buckets.entry(acl.bucket).or_default() |= acl.grants.without_public().names_others();
         }
     }
-    Ok(blocked)
+    let mut sentences = Vec::new();
+    for (bucket, names_users) in buckets {
+        let stored = settings_of(tables, bucket)?;
+        let path = real_path(tables, bucket, "")?.unwrap_or_default();
+        if names_users && let Some(access) = without_acls(&stored) {
+            set_access(tables, bucket, &access)?;
+            sentences.push(format!(
+                "ACLs have no effect in {path}. To allow them again, remove ignore_acls from the bucket's like_minio with `minfs apply`"
+            ));
+        } else if let Some(access) = without_public_acls(&stored) {
+            set_access(tables, bucket, &access)?;
+            sentences.push(format!(
+                "public ACLs have no effect in {path}. To allow them again, remove IgnorePublicAcls from the bucket's public access block"
+            ));
+        }
+    }
+    Ok(sentences)
 }
 
 /// Parses stored `s3_actions`, which have a line `BUCKET ACTIONS` for each limited bucket.
