@@ -4,8 +4,9 @@ import contextlib
 import os
 import struct
 from errno import EDQUOT, EIO
+from subprocess import TimeoutExpired
 
-from harness import EVENTUALLY, KIB, PROGRAM, WORK, Mount, ask, check, differences, ended, files_of, fill, frozen, local, main
+from harness import BUSY, EVENTUALLY, KIB, PROGRAM, WORK, Mount, ask, check, differences, ended, files_of, fill, frozen, local, main
 from harness import minfs, need_root, opened, python, refused, remote, run, session_of, start, sync, until, waits_for_a_mount
 from harness import libc, write_durably
 
@@ -190,25 +191,40 @@ def after_umount_all_is_stored(a, b):
 
 @check
 def closed_files_need_no_dataserver(a, b):
-    small, large = files_of([1, 100, 4 * KIB, 16 * KIB, 16 * KIB + 1, 100_000, 256 * KIB] * 3), files_of([300 * KIB])
-    (name,) = os.listdir(large)
+    copies = {}
+
+    def copy(sizes):
+        source = files_of(sizes)
+        copies[source] = start("cp", *sorted(source.iterdir(), key=os.path.getsize), a / "d")
+        return copies[source]
+
+    def closed():
+        return [source for source, process in copies.items() if process.poll() == 0]
+
+    def close_all_sizes(count):
+        """A close that cannot be queued, for example because the lease has lapsed, rightly waits for the DataServer."""
+        # The smallest files come first: they renew the write lease.
+        with contextlib.suppress(TimeoutExpired):
+            copy([1, 100, 4 * KIB, 16 * KIB, 16 * KIB + 1, 100_000, 256 * KIB]).wait(BUSY)
+        return len(closed()) >= count
+
     minfs("quota", remote(a), "--bytes", "1G")
     fill(a / "d")
     ask("kill-dataserver 0")
     try:
         # This file needs the DataServer. It must hold up nothing else.
-        waiting = start("cp", large / name, a / "d")
-        until("cp has its file", (a / "d" / name).exists)
-        until("cp waits or ends", lambda: waiting.poll() is not None or waits_for_a_mount(waiting))
-        # The smallest ones come first: they renew the write lease.
-        run("cp", *sorted(small.iterdir(), key=os.path.getsize), a / "d", limit=EVENTUALLY)
-        closed = [*small.iterdir(), *(large.iterdir() if waiting.poll() == 0 else [])]
-        sizes = {path.name: path.stat().st_size for path in (b / "d").iterdir()}
-        assert all(sizes.get(path.name) == path.stat().st_size for path in closed), sizes
+        large = copy([300 * KIB])
+        until("cp has its file", lambda: len(os.listdir(a / "d")) > 8)
+        until("cp waits or ends", lambda: large.poll() is not None or waits_for_a_mount(large))
+        # The first copy meets a failing upload. The second one goes straight through the log.
+        until("two copies have ended", lambda: close_all_sizes(2))
+        expected = {path.name: path.stat().st_size for source in closed() for path in source.iterdir()}
+        assert {name: (b / "d" / name).stat().st_size for name in expected} == expected
     finally:
         ask("start-dataserver 0")
-    ended(waiting)
-    assert differences(small, b / "d") == differences(large, b / "d") == []
+    for source, process in copies.items():
+        ended(process)
+        assert differences(source, b / "d") == []
 
 
 main()
