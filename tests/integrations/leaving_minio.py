@@ -129,7 +129,8 @@ class Journey(unittest.TestCase):
 
         for user in ("shop-user", "admin", "reader", "gone", "service"):
             self.assertLessEqual(allowed(site.endpoint, user), allowed(url, user), user)
-        self.assertEqual(allowed(site.endpoint, "shop-user"), allowed(url, "shop-user"))
+        for user in ("shop-user", "reader"):
+            self.assertEqual(allowed(site.endpoint, user), allowed(url, user), user)
         promote = "mc admin policy attach old readwrite --user shop-user\n"
         done = peers.shell(promote + guide.replace("http://minio:9000", url), home, **variables)
         self.assertIn("lifts the s3_actions of shop-user", done.stderr)

@@ -1,8 +1,11 @@
 //! Translates the policies of one of MinIO's users into grants.
 //!
 //! A grant gives a right on a whole directory, so it is much coarser than a policy. Invariant: a right is granted only if
-//! the policies allow all its [main actions](MAIN) in the whole directory, and deny none of its actions anywhere in it.
-//! Its other actions are withheld by a list of allowed actions, which is stored with the user.
+//! the policies deny none of its actions anywhere in the directory. The actions that they do not allow in the whole
+//! directory are withheld by a list of allowed actions, which is stored with the user.
+//!
+//! That list applies to a whole bucket. So a right that lacks one of its [main actions](MAIN) is granted last, and only if
+//! it takes no action away from another folder.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -75,6 +78,18 @@ fn names(statement: &Value, action: &str) -> bool {
             .any(|it| matches(&it.to_ascii_lowercase(), &action))
     };
     has(&statement["Action"]) || statement.get("NotAction").is_some_and(|others| !has(others))
+}
+
+/// Adds the right at `place`, unless `rights` give it there already.
+fn add_right(rights: &mut BTreeMap<String, Right>, place: &str, right: Option<Right>) {
+    let covers = |right: &Right| {
+        rights
+            .iter()
+            .any(|(above, given)| place.starts_with(above) && given >= right)
+    };
+    if let Some(right) = right.filter(|right| !covers(right)) {
+        rights.insert(place.to_owned(), right);
+    }
 }
 
 // In these functions, a *place* is `bucket/`, `bucket/folder/`, or the empty text for all buckets.
@@ -152,12 +167,38 @@ impl Policies<'_> {
             .all(|&action| {
                 // A future bucket has no list of actions.
                 let is_needed = right == Right::Administer || MAIN.contains(&action.0) || place.is_empty();
-                (!is_needed || self.is_allowed(action, place))
-                    && !self
-                        .sets
-                        .iter()
-                        .flatten()
-                        .any(|it| it["Effect"] != "Allow" && self.touches(it, action.1, place))
+                (!is_needed || self.is_allowed(action, place)) && !self.may_deny(action.1, place)
+            })
+    }
+
+    fn may_deny(&self, action: &str, place: &str) -> bool {
+        let mut statements = self.sets.iter().flatten();
+        statements.any(|it| it["Effect"] != "Allow" && self.touches(it, action, place))
+    }
+
+    /// Returns whether `right` gives a main action in `place`, and can be limited without a loss for the other `rights`.
+    fn has_part_of(&self, right: Right, place: &str, rights: &BTreeMap<String, Right>) -> bool {
+        let Some((bucket, _)) = place.split_once('/') else {
+            return false;
+        };
+        let is_used_elsewhere = |action: (Action, &str, Subject)| {
+            rights.iter().any(|(other, given)| {
+                other.starts_with(&format!("{bucket}/"))
+                    && action.0.least_right() <= *given
+                    && self.is_allowed(action, other)
+            })
+        };
+        let mut actions = Action::ALL
+            .iter()
+            .copied()
+            .filter(|action| action.0.least_right() <= right);
+        let is_gain = |action: (Action, &str, Subject)| {
+            MAIN.contains(&action.0) && action.0.least_right() == right && self.is_allowed(action, place)
+        };
+        actions.clone().any(is_gain)
+            && actions.all(|action| {
+                !self.may_deny(action.1, place)
+                    && (self.is_allowed(action, place) || !is_used_elsewhere(action))
             })
     }
 
@@ -190,22 +231,23 @@ impl Policies<'_> {
             .flat_map(|it| self.texts(&it["Resource"]));
         let mut rights = BTreeMap::<String, Right>::new();
         let mut result = Translation::default();
-        for place in BTreeSet::from_iter(resources.flat_map(|it| Self::places(&it, buckets))) {
-            let found = [Right::Administer, Right::Write, Right::Read]
-                .into_iter()
-                .find(|right| self.has_right(*right, &place));
-            let is_new = |right: &Right| {
-                !rights
-                    .iter()
-                    .any(|(above, given)| place.starts_with(above) && given >= right)
-            };
-            let Some(right) = found.filter(is_new) else {
-                continue;
-            };
-            result
-                .grants
-                .insert(place.strip_suffix('/').map(path_of).unwrap_or_default(), right);
-            rights.insert(place, right);
+        let places = BTreeSet::from_iter(resources.flat_map(|it| Self::places(&it, buckets)));
+        for place in &places {
+            let mut all = [Right::Administer, Right::Write, Right::Read].into_iter();
+            add_right(
+                &mut rights,
+                place,
+                all.find(|right| self.has_right(*right, place)),
+            );
+        }
+        for place in &places {
+            let mut all = [Right::Write, Right::Read].into_iter();
+            let found = all.find(|right| self.has_part_of(*right, place, &rights));
+            add_right(&mut rights, place, found);
+        }
+        for (place, right) in &rights {
+            let path = place.strip_suffix('/').map(path_of).unwrap_or_default();
+            result.grants.insert(path, *right);
         }
         for bucket in rights.keys().filter_map(|place| Some(place.split_once('/')?.0)) {
             self.limit_actions(bucket, &rights, &mut result);
@@ -358,8 +400,8 @@ mod tests {
     }
 
     #[test]
-    fn a_right_needs_all_its_main_actions_and_no_denial() {
-        let cases: [(&[&str], &str, bool); 16] = [
+    fn a_right_needs_a_main_action_and_no_denial() {
+        let cases: [(&[&str], &str, bool); 17] = [
             (&["Allow * one/*", "Allow CreateBucket *"], "Administer/one", true),
             (
                 &["Allow GetObject,ListBucket one/*", "Allow * one/pub/*"],
@@ -373,11 +415,20 @@ mod tests {
             ),
             (&["Allow * *"], "Write Administer/one Administer/one2", false),
             (&["Allow * one/*"], "Administer/one", false),
-            (&["Allow GetObject *"], "", true),
-            (&["Allow PutObject *"], "", true),
+            (&["Allow GetObject *"], "Read/one Read/one2", true),
+            (&["Allow PutObject *"], "Write/one Write/one2", true),
             (
                 &["Allow GetObject,PutObject,ListBucket one,one/*"],
-                "Read/one",
+                "Write/one",
+                false,
+            ),
+            (
+                &[
+                    "Allow *Object one/ann/*",
+                    "Allow ListBucket one ann/*",
+                    "Allow GetObject one/pub/*",
+                ],
+                "Write/one/ann",
                 true,
             ),
             (&["Allow *Object,ListBucket one,one/*"], "Write/one", false),
@@ -408,6 +459,19 @@ mod tests {
                 "{statements:?}"
             );
         }
+    }
+
+    #[test]
+    fn a_part_of_a_right_is_limited_to_the_allowed_actions() {
+        let statement =
+            json!({"Effect": "Allow", "Action": "s3:PutObject", "Resource": format!("{ARN}one/*")});
+        let policies = Policies {
+            user: "ann",
+            sets: vec![vec![&statement]],
+        };
+        let allowed = &policies.translate(&[]).actions["one"];
+        let main = MAIN.map(|action| allowed.contains(&action.name()));
+        assert_eq!(main, [false, false, true, false], "{allowed:?}");
     }
 
     #[test]

@@ -206,8 +206,8 @@ pub const WITH_FOLLOWERS: u32 = 17;
 /// enough to require that.
 pub const WITH_APPROVED_ACLS: u32 = 18;
 
-/// A `Deny` in a bucket policy also binds requests that are no S3 requests, and the state lists the directories that have
-/// access settings.
+/// A `Deny` in a bucket policy and a user's `s3_actions` also bind requests that are no S3 requests. The state lists the
+/// directories that have access settings.
 pub const WITH_DENIALS: u32 = 18;
 
 /// A person of single sign-on can be revoked by a former name, by her subject, or before her first sign-in. Her keys of

@@ -130,12 +130,6 @@ impl<'a> UsersFile<'a> {
                 "unlike at MinIO, a grant on a folder such as {folder}/ also covers a new object {folder}"
             ));
         }
-        if users.iter().any(|user| !user.actions.is_empty()) {
-            file.notes.push(
-                "s3_actions limit only S3. In the console and in a mount, a user has her whole grant"
-                    .to_owned(),
-            );
-        }
         file.find_outdated(&directory, users, present, root);
         file
     }

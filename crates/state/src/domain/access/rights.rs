@@ -13,14 +13,16 @@
 //! - A right that comes from a bucket policy does not apply to the target of a symbolic link. So a user who may write
 //!   to a public bucket cannot publish other files by linking to them.
 //! - A request from an S3 gateway cannot use a link to bypass a `Deny` in a bucket policy, or the user's [`s3_actions`].
-//! - A `Deny` in a bucket policy binds every other request, too, unless its user administers the bucket.
+//! - A `Deny` in a bucket policy binds every other request, too, unless its user administers the bucket. The user's
+//!   [`s3_actions`] do so unless she administers `/`.
 //!
-//! This module computes the caller's rights. `demand` checks them at a place, `denials` asks the bucket policies, and
-//! `visible` filters listings.
+//! This module computes the caller's rights. `demand` checks them at a place, `denials` asks the bucket policies,
+//! `withheld` asks the [`s3_actions`], and `visible` filters listings.
 
 mod demand;
 pub(crate) mod denials;
 mod visible;
+mod withheld;
 
 use std::collections::BTreeMap;
 
@@ -30,6 +32,7 @@ use minfs_proto::transport::metadata::ANONYMOUS;
 
 pub use self::demand::Demand;
 pub use self::visible::{Visibility, Visible};
+use self::withheld::Withheld;
 use super::{bucket_index, people};
 use crate::domain::command::{Credential, Limit, Refusal, Subject};
 use crate::domain::formats::{WITH_FOLLOWERS, WITH_LAPSING_TOKENS, WITH_LIMITED_ACTIONS, WITH_USERS};
@@ -69,6 +72,8 @@ struct Granted {
     is_judged: bool,
     /// The time of the request in Unix milliseconds, if the `Deny` of some bucket may bind it.
     bound_at_ms: Option<i64>,
+    /// The user's [`s3_actions`], unless a gateway has enforced them.
+    withheld: Withheld,
     /// The session of single sign-on to which the request belongs.
     session: Option<String>,
 }
@@ -159,8 +164,13 @@ impl Access {
         }
         let in_person = key.is_none() && limits.is_empty();
         let is_judged = !limits.contains(&Limit::Untrusted);
-        let may_be_denied =
-            user.grants.get("/") != Some(&Right::Administer) && bucket_index::may_have_denials(tables)?;
+        let is_bound = user.grants.get("/") != Some(&Right::Administer);
+        let may_be_denied = is_bound && bucket_index::may_have_denials(tables)?;
+        let withheld = if is_bound && !(is_judged && buckets.is_some()) {
+            Withheld::from_user(tables, &user)?
+        } else {
+            Withheld::default()
+        };
         let access = |user, own| {
             let buckets = buckets.cloned();
             Access(Scope::Granted(Box::new(Granted {
@@ -170,6 +180,7 @@ impl Access {
                 buckets,
                 is_judged,
                 bound_at_ms: may_be_denied.then_some(now_ms),
+                withheld: withheld.clone(),
                 session: session.cloned(),
             })))
         };
@@ -318,7 +329,7 @@ pub fn is_follower<T: ReadTables>(tables: &T, name: &str) -> Result<bool, T::Err
 }
 
 /// Returns the only S3 actions that the user `name` may perform in some buckets, by the name of the bucket. Like a grant,
-/// such a limit belongs to the user, and also applies to a later bucket with that name. The S3 gateways enforce it.
+/// such a limit belongs to the user, and also applies to a later bucket with that name.
 ///
 /// # Errors
 /// Fails if the tables cannot be read.

@@ -57,13 +57,14 @@ struct Question<'q> {
 }
 
 impl Access {
-    /// Returns whether the `Deny` of any bucket may bind this caller.
+    /// Returns whether the `Deny` of any bucket, or the user's `s3_actions`, may bind this caller.
     pub(crate) fn may_be_denied(&self) -> bool {
-        matches!(&self.0, Scope::Granted(granted) if granted.bound_at_ms.is_some())
+        matches!(&self.0, Scope::Granted(granted) if granted.bound_at_ms.is_some() || granted.withheld.is_any())
     }
 
-    /// Checks that no bucket policy denies any of `actions` for `entry`, which is or was called `name` in `directory`. An
-    /// empty name means the directory itself, and a name can also be a relative path. The caller's grants must be checked first, because the refusal names the bucket.
+    /// Checks that neither a bucket policy nor the user's `s3_actions` deny any of `actions` for `entry`, which is or was
+    /// called `name` in `directory`. An empty name means the directory itself, and a name can also be a relative path. The
+    /// caller's grants must be checked first, because the refusal names the bucket.
     pub(crate) fn check_denials<T: ReadTables>(
         &self,
         tables: &T,
@@ -75,6 +76,12 @@ impl Access {
         let Scope::Granted(granted) = &self.0 else {
             return Ok(Ok(()));
         };
+        if granted.withheld.is_any()
+            && let Some(path) = real_path(tables, directory, name)?
+            && let Err(refusal) = granted.withheld.check(&granted.user.name, &path, actions, reach)
+        {
+            return Ok(Err(refusal));
+        }
         let Some(now_ms) = granted.bound_at_ms else {
             return Ok(Ok(()));
         };

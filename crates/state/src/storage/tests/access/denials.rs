@@ -91,6 +91,41 @@ fn no_path_and_no_moment_leads_to_a_denied_object() {
 }
 
 #[test]
+fn s3_actions_bind_the_other_doors_in_their_bucket() {
+    let (_dir, mut storage) = temporary(with_users);
+    let limits = [("b", "GetObject ListBucket PutObject"), ("drop", "PutObject")];
+    let limit = Op::User(UserOp {
+        user: "anna".to_owned(),
+        change: UserChange::LimitS3(
+            limits
+                .map(|(name, list)| (name.to_owned(), list.to_owned()))
+                .into(),
+        ),
+    });
+    let files = ["/b/d/f", "/a/b/f", "/a/s3/drop/f"].map(touch);
+    let grants = ["/", "/a/s3/drop"].map(|path| grant("anna", path, Right::Write));
+    for op in files.into_iter().chain(grants).chain([limit]) {
+        apply_op(&mut storage, op).unwrap();
+    }
+    let anna = subject("anna");
+    let deletions = vec![
+        remove("/b/d/f", false),
+        remove("/b", true),
+        rename("/b/d/f", "/a/x", Replace::No),
+        rename("/a/s3", "/a/x", Replace::No),
+    ];
+    assert_denied(&mut storage, "anna", deletions);
+    assert!(may_read(&storage, &anna, "/b/d/f"));
+    by(&mut storage, anna.clone(), touch("/b/new")).unwrap();
+    by(&mut storage, anna.clone(), remove("/a/b/f", false)).unwrap();
+    let why = refusal(&storage, &anna, "/a/s3/drop/f", Stamp::PRESENT).unwrap();
+    assert!(
+        why.ends_with("in the bucket /a/s3/drop do not include GetObject"),
+        "{why}"
+    );
+}
+
+#[test]
 fn only_the_gateway_of_the_bucket_is_trusted() {
     let (_dir, storage) = temporary(|dir| with_policy(dir, "s3:GetObject", "/d/*"));
     for (limits, expected) in [
