@@ -10,6 +10,7 @@ use clap::Args;
 use minfs_client::files::{Destination, Files, LocalPath, Preserve, Stored};
 use minfs_client::names::{escape, unescape};
 use minfs_client::proto::errors::refusals;
+use minfs_client::proto::objects::object_keys::{ATTRIBUTES, is_sealed};
 use minfs_client::proto::v1::Condition;
 use minfs_client::{Client, Error, Kind};
 use serde_json::{Value, json};
@@ -257,13 +258,17 @@ impl Get {
         to: &LocalPath,
     ) -> Result<Value, Failure> {
         let local = &to.path();
-        let size = files.stat_file(remote).await?.size;
+        let node = files.stat_file(remote).await?;
+        if node.extended.get(ATTRIBUTES).is_some_and(|it| is_sealed(it)) {
+            let why = "this is the ciphertext of an SSE-C object, which only S3 decrypts";
+            out.remark(printable(&format!("{remote}: {why}")));
+        }
         if self.no_clobber {
             let exists = tokio::fs::symlink_metadata(local).await.is_ok();
             refuse_existing(exists, &local.to_string_lossy())?;
         }
         let progress = Progress::new(out);
-        progress.expect(size);
+        progress.expect(node.size);
         progress.name(&printable(remote));
         let files = &if out.json() {
             files.clone()
