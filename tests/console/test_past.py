@@ -111,6 +111,18 @@ class Past(Case):
         self.press("Compare")
         self.expect_text(".diff .added", "two")
 
+    def test_a_version_from_before_a_rename_is_restored_under_the_present_name(self):
+        self.servers.fill(self.dir, {"draft": "good"})
+        self.servers.put(f"{self.dir}/draft", "bad")
+        self.servers.minfs("mv", f"{self.dir}/draft", f"{self.dir}/final")
+        self.open(f"{self.dir}/final")
+        self.page.locator(".versions a:has(time)").last.click()
+        self.expect_text(".then", f"under the former path {self.dir}/draft")
+        self.press("Restore this file")
+        self.answer("Restore")
+        self.expect_text(".notice", "Restored “final”")
+        self.assertEqual(self.servers.tree(self.dir), {"final": b"good"})
+
     def test_a_restore_deletes_nothing_that_its_preview_has_not_shown(self):
         self.servers.fill(self.dir, {"a": "a", "b": "b"})
         self.servers.minfs("snapshot", "create", "previewed")

@@ -6,7 +6,6 @@ import re
 from pathlib import Path
 from posixpath import basename, dirname
 
-from doors import Refused
 from oracle import FOLDER, content_of, ms_of, require
 from world import BUCKET
 
@@ -51,12 +50,6 @@ def versions_of(world, path):
     return log.get("versions", [])
 
 
-def has_lost_its_path(world, version):
-    """A known issue: an erasure has taken the former name of a folder above this version, so no path leads to it."""
-    is_affected = "former_path" in version and version["size"] in world.oracle.doubtful
-    return is_affected and read_in_mount(world, version["at"], version["former_path"]) is None
-
-
 def check_timeline(world, path, lasting):
     """Properties 1 and 3. Returns the versions that `log` lists."""
     oracle, versions = world.oracle, versions_of(world, path)
@@ -73,7 +66,9 @@ def check_timeline(world, path, lasting):
     ended = [it for it in versions if "at" in it and it["type"] == "file"]
     for number, version in enumerate(world.dice.sample(ended, min(len(ended), 4))):
         then, size = version.get("former_path", path), version["size"]
-        if has_lost_its_path(world, version):
+        if then is None:
+            # No path leads to it, but the console offers it.
+            require(7, size in oracle.doubtful, f"the log of {path} does not know the path of {version}")
             continue
         read = read_in_mount(world, version["at"], then)
         # A stand-in also covers the time before its folder came to this path.
@@ -90,13 +85,8 @@ def check_console(world, path, versions):
     console = world.anybody().console
     page = console.send("GET", "files", params={"path": path}).text
     links = re.findall(r'<p><a href="files(\?.*?)"', page.partition('class="versions"')[2])
-    listed = {it["size"] for it in versions if not has_lost_its_path(world, it)} - {0}
-    offered = []
-    for link in links:
-        try:
-            offered.append(len(console.send("GET", f"download{html.unescape(link)}").content))
-        except Refused as refusal:
-            require(1, any(has_lost_its_path(world, it) for it in versions), f"the console offers {link} for {path}: {refusal}")
+    listed = {it["size"] for it in versions} - {0}
+    offered = [len(console.send("GET", f"download{html.unescape(link)}").content) for link in links]
     is_right = set(offered) - {0} <= listed if "lists the older ones" in page else set(offered) - {0} == listed
     require(1, is_right, f"the console offers {offered} for {path}, but the log lists {sorted(listed)}")
 

@@ -110,18 +110,27 @@ impl Params {
     pub(crate) async fn place(&self, client: &Client) -> Result<PageLocation> {
         let path = self.path()?;
         let at = self.moment("at", client).await?;
-        Ok(PageLocation { path, at })
+        Ok(PageLocation::new(path, at))
+    }
+
+    /// Like [`Self::place`], but the parameter `former` selects a version of the file from before it came to that path.
+    pub(crate) async fn version_place(&self, client: &Client) -> Result<PageLocation> {
+        let place = self.place(client).await?;
+        if self.has("former") {
+            return place.before_rename(client).await;
+        }
+        Ok(place)
     }
 
     pub(crate) async fn past_place(&self, client: &Client) -> Result<PageLocation> {
-        let place = Some(self.place(client).await?).filter(PageLocation::is_past);
+        let place = Some(self.version_place(client).await?).filter(PageLocation::is_past);
         place.ok_or_else(|| Failure::invalid("a restore needs a time in the past"))
     }
 
     pub(crate) fn present_place(&self) -> Result<PageLocation> {
         let path = self.path()?;
         let at = Moment::PRESENT;
-        Ok(PageLocation { path, at })
+        Ok(PageLocation::new(path, at))
     }
 }
 

@@ -4,8 +4,8 @@
 //! proxy, and no browser or proxy normalizes a file name such as `a%2Fb`.
 
 use minfs_client::proto::path::CleanPath;
-use minfs_client::tree::{Mode, Plan};
-use minfs_client::{Client, Error, Moment, Node, Target};
+use minfs_client::tree::{Mode, Plan, TreePath};
+use minfs_client::{Client, Error, Kind, Moment, Node, Target, Version};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::text::{Time, shown};
@@ -25,12 +25,53 @@ pub(crate) fn encode(value: &str) -> String {
 pub(crate) struct PageLocation {
     pub path: CleanPath,
     pub at: Moment,
+    /// Where the file was at that moment, if it has come to `path` later.
+    pub former: Option<TreePath>,
 }
 
 impl PageLocation {
+    pub(crate) fn new(path: CleanPath, at: Moment) -> PageLocation {
+        PageLocation {
+            path,
+            at,
+            former: None,
+        }
+    }
+
     pub(crate) fn at(&self, at: Moment) -> PageLocation {
-        let path = self.path.clone();
-        PageLocation { path, at }
+        PageLocation::new(self.path.clone(), at)
+    }
+
+    /// Returns the place of a `version` from the timeline of this path.
+    pub(crate) fn of_version(&self, version: &Version) -> PageLocation {
+        PageLocation {
+            former: version
+                .is_former
+                .then(|| TreePath::of_version(self.path.as_str(), version)),
+            ..self.at(Moment::of_change(version.at))
+        }
+    }
+
+    /// Returns the place that the file at this path had at this moment, before it or one of its folders was renamed.
+    pub(crate) async fn before_rename(&self, client: &Client) -> crate::failure::Result<PageLocation> {
+        let version = client.former_version(self.path.as_str().into(), self.at).await?;
+        let is_file = |version: &Version| version.node.as_ref().is_some_and(|it| it.kind() == Kind::File);
+        let missing = || Error::NotFound(format!("the history has no such version of {}", self.path));
+        Ok(self.of_version(&version.filter(is_file).ok_or_else(missing)?))
+    }
+
+    /// Returns what a request must name to read this place.
+    pub(crate) fn target(&self) -> Target {
+        match &self.former {
+            Some(former) => former.target.clone(),
+            None => self.path.as_str().into(),
+        }
+    }
+
+    /// Returns the path that the file had at that moment, if that is known to be another one.
+    pub(crate) fn former_path(&self) -> Option<String> {
+        let former = self.former.as_ref().filter(|it| it.path != self.path.as_str())?;
+        Some(shown(&former.path).into_owned())
     }
 
     pub(crate) fn present(&self) -> PageLocation {
@@ -46,19 +87,20 @@ impl PageLocation {
     }
 
     pub(crate) fn child(&self, name: &str) -> PageLocation {
-        let path = self.path.child(name);
-        PageLocation { path, at: self.at }
+        PageLocation::new(self.path.child(name), self.at)
     }
 
-    /// Returns the parent folder. The root is its own parent. If this refers to a specific version of a file, the
-    /// parent is the folder in the present.
+    /// Returns the parent folder. The root is its own parent. If this refers to a specific version of a file, or to
+    /// one under a former path, the parent is the folder in the present.
     pub(crate) fn parent(&self) -> PageLocation {
         let path = self
             .path
             .split_last()
             .map_or_else(CleanPath::root, |(parent, _)| parent);
-        let at = self.at.version().map_or(self.at, |_| Moment::PRESENT);
-        PageLocation { path, at }
+        if self.at.version().is_some() || self.former.is_some() {
+            return PageLocation::new(path, Moment::PRESENT);
+        }
+        PageLocation::new(path, self.at)
     }
 
     /// Returns the last component of the path, or an empty string for the root.
@@ -85,7 +127,8 @@ impl PageLocation {
     pub(crate) fn url(&self, view: &str) -> String {
         let path = encode(self.path.as_str());
         if self.is_past() {
-            format!("{view}?path={path}&at={}", self.at.number())
+            let former = if self.former.is_some() { "&former=1" } else { "" };
+            format!("{view}?path={path}&at={}{former}", self.at.number())
         } else {
             format!("{view}?path={path}")
         }
@@ -93,7 +136,7 @@ impl PageLocation {
 
     /// Returns the entry at this path and moment, or `None` if there is none. A symbolic link is not followed.
     pub(crate) async fn find(&self, client: &Client) -> Result<Option<Node>, Error> {
-        client.at(self.at).find(self.path.as_str()).await
+        client.at(self.at).find(self.target()).await
     }
 
     /// Returns this folder as one of the two sides that a [`Listing`](minfs_client::tree::Listing) compares.
@@ -103,7 +146,8 @@ impl PageLocation {
 
     /// Returns a plan that restores this path to its state at this moment.
     pub(crate) fn restore(&self, client: &Client, mode: Mode) -> Plan<'static> {
-        let mut plan = Plan::new(&client.at(self.at), self.path.as_str(), self.path.as_str(), mode);
+        let from = self.former.clone().unwrap_or_else(|| self.path.as_str().into());
+        let mut plan = Plan::new(&client.at(self.at), from, self.path.as_str(), mode);
         // A browser waits for the answer, so a large restore reads only the first of its versions.
         plan.verify_for = std::time::Duration::from_secs(20);
         plan
@@ -111,6 +155,6 @@ impl PageLocation {
 
     /// Returns the entry at this path and moment, and fails if there is none. A symbolic link is not followed.
     pub(crate) async fn stat(&self, client: &Client) -> Result<Node, Error> {
-        client.at(self.at).stat_link(self.path.as_str()).await
+        client.at(self.at).stat_link(self.target()).await
     }
 }

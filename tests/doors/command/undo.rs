@@ -395,3 +395,23 @@ async fn a_folder_that_comes_back_into_a_new_parent_has_no_former_path() {
         [false, false]
     );
 }
+
+#[tokio::test]
+async fn a_version_outlasts_the_erasure_of_a_former_parent_without_a_path() {
+    let scene = TestEnv::unused();
+    let lines = [
+        "mkdir -p /old/a",
+        "put /old/a/f good",
+        "put /old/a/f bad",
+        "mv /old/a /a",
+    ];
+    scene.run(&lines).await;
+    // The erasure names the folder that was moved away.
+    scene.minfs(&["rm", "-r", "--forever", "/old"]).await;
+    let (_, log) = scene.json(&["log", "/a/f"]).await;
+    let oldest = &log["versions"][0];
+    assert_eq!(oldest.get("former_path"), Some(&Value::Null), "{log}");
+    let at = oldest["at"].as_str().unwrap();
+    scene.restored(&["--at", at, "/a/f", "--to", "/copy"]).await;
+    assert_eq!(scene.cat("/copy").await, "good");
+}

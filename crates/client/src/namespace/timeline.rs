@@ -53,6 +53,24 @@ impl Client {
         })
     }
 
+    /// Returns the version that the entry at `target` was at the moment `at`, if it had another path then.
+    ///
+    /// # Errors
+    /// Returns [`Error::Denied`] if the user may not read the path.
+    pub async fn former_version(&self, target: Target, at: Moment) -> Result<Option<Version>> {
+        // The number of an S3 version says nothing about its place in the timeline.
+        let is_time = at.version().is_none();
+        let at = at.number();
+        let has_ended = move |version: &Version| is_time && (1..=at).contains(&version.until);
+        let present = self.at(Moment::PRESENT);
+        let is_listed_for = move |it: &Version| it.is_former && it.at == at;
+        let is_enough = |found: &[Version]| found.iter().any(|it| has_ended(it) || is_listed_for(it));
+        let mut versions = present.timeline_until(target, is_enough).await?;
+        versions.retain(|it| is_listed_for(it) || it.is_former && (it.since..it.until).contains(&at));
+        // Several files that came to the path one after another may have existed at the same time.
+        Ok(versions.into_iter().min_by_key(|it| !is_listed_for(it)))
+    }
+
     /// Returns all versions of the [`Self::timeline`] of `target`, from the oldest to the current version.
     ///
     /// # Errors

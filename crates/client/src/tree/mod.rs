@@ -70,7 +70,7 @@ pub use self::listing::{Listing, Next, Pair, Since, is_folder};
 pub use self::restore::{Alternative, Prepared, Restore, Spared};
 use self::selection::{Selected, Selection};
 pub use self::walk::walk;
-use crate::{Client, Error, Kind, Moment, Result, Target};
+use crate::{Client, Error, Kind, Moment, Result, Target, Version};
 
 /// The name prefix of temporary snapshots, which keep the source moment readable while a plan runs.
 pub const TEMPORARY_SNAPSHOT: &str = "copying-";
@@ -111,6 +111,19 @@ impl From<&str> for TreePath {
 }
 
 impl TreePath {
+    /// Returns where a `version` from the timeline of `path` can be read. If its former path is not known, messages name
+    /// `path`.
+    pub fn of_version(path: &str, version: &Version) -> Self {
+        let mut place = TreePath::from(path);
+        if version.is_former {
+            place.target = version.place();
+            if !version.path.is_empty() {
+                place.path.clone_from(&version.path);
+            }
+        }
+        place
+    }
+
     /// Returns this location addressed by inode. `directory` must be the inode of the directory that is at this path.
     pub fn entered(&self, directory: u64) -> Self {
         let path = String::new();
@@ -359,7 +372,7 @@ pub struct Plan<'a> {
 impl Plan<'_> {
     /// Creates a plan that makes `to` match `from`, read at the moment of the client `source`. Both paths must be
     /// normalized. For a restore, `from` is the path that the entry had at that moment. No request is sent yet.
-    pub fn new(source: &Client, from: &str, to: impl Into<TreePath>, mode: Mode) -> Self {
+    pub fn new(source: &Client, from: impl Into<TreePath>, to: impl Into<TreePath>, mode: Mode) -> Self {
         Plan {
             at: source.moment(),
             includes: &|_| true,

@@ -68,7 +68,7 @@ impl Media {
 }
 
 pub(crate) async fn preview(visit: &Visit) -> Result<Response> {
-    let place = visit.params().place(visit.client()).await?;
+    let place = visit.params().version_place(visit.client()).await?;
     let mut response = file(&visit.request, &visit.files, &place).await?;
     if let Some((media, content_type)) = Media::of(place.name()) {
         set(&mut response, header::CONTENT_TYPE, content_type);
@@ -83,7 +83,7 @@ pub(crate) async fn preview(visit: &Visit) -> Result<Response> {
 }
 
 pub(crate) async fn download(visit: &Visit) -> Result<Response> {
-    let place = visit.params().place(visit.client()).await?;
+    let place = visit.params().version_place(visit.client()).await?;
     attachment(&visit.request, &visit.files, &place).await
 }
 
@@ -119,7 +119,7 @@ fn is_another(request: &Request, tag: &str, modified: Option<SystemTime>) -> boo
 
 async fn file(request: &Request, files: &Files, place: &PageLocation) -> Result<Response> {
     let files = files.with_client(files.client().at(place.at));
-    let opened = files.open_paged(place.path.as_str()).await?;
+    let opened = files.open_paged(place.target()).await?;
     let node = opened.node();
     let size = node.size;
     let tag = format!("\"{:x}-{:x}\"", node.inode, node.version);

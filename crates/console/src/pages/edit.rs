@@ -108,7 +108,7 @@ async fn destination(visit: &Visit) -> Result<PageLocation> {
     let path = visit.params().typed_path("folder")?;
     let at = Moment::PRESENT;
     match visit.client().stat(path.as_str()).await {
-        Ok(node) if is_folder(&node) => Ok(PageLocation { path, at }),
+        Ok(node) if is_folder(&node) => Ok(PageLocation::new(path, at)),
         Ok(_) | Err(Error::NotFound(_)) => Err(Failure::invalid(format!("there is no folder {path}"))),
         Err(error) => Err(error.into()),
     }

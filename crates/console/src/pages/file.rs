@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use askama::Template;
-use minfs_client::proto::path::CleanPath;
 use minfs_client::proto::v1::Change;
 use minfs_client::tree::Pair;
-use minfs_client::{Error, Kind, Moment, Node, Version};
+use minfs_client::{Error, Kind, Node, Version};
 use similar::{ChangeTag, TextDiff};
 
 use super::content::Media;
@@ -118,7 +117,7 @@ pub(crate) async fn file(visit: &Visit, asked: &PageLocation, pair: &Pair) -> Re
 /// Reads up to `most` bytes from the start of a file. Also returns the file's entry.
 async fn read(visit: &Visit, place: &PageLocation, most: usize) -> Result<(bytes::Bytes, Node)> {
     let files = visit.files.with_client(visit.client().at(place.at));
-    let opened = files.open_paged(place.path.as_str()).await?;
+    let opened = files.open_paged(place.target()).await?;
     Ok((opened.read_at(0, most).await?, opened.node().clone()))
 }
 
@@ -152,11 +151,7 @@ fn events(place: &PageLocation, shown_node: &Node, versions: &[Version]) -> Vec<
             continue;
         }
         let began = interim.take().unwrap_or(node.version);
-        // A version under a former path is read there, and restored there.
-        let last = PageLocation {
-            path: CleanPath::parse(&version.path).unwrap_or_else(|_| place.path.clone()),
-            at: Moment::of_change(version.at),
-        };
+        let last = place.of_version(version);
         let has_moved = before
             .as_ref()
             .is_some_and(|(before, _)| leads_to(before, version));
@@ -188,14 +183,19 @@ fn events(place: &PageLocation, shown_node: &Node, versions: &[Version]) -> Vec<
             size: if is_file { size(node.size) } else { String::new() },
             diff: before
                 .as_ref()
-                .filter(|(before, from)| {
-                    is_file
-                        && from.path == last.path
-                        && before.node.as_ref().is_some_and(|it| it.kind() == Kind::File)
+                .filter(|(before, _)| {
+                    is_file && !has_moved && before.node.as_ref().is_some_and(|it| it.kind() == Kind::File)
                 })
-                .map(|(_, from)| format!("{}&from={}", last.url("diff"), from.at.number())),
+                .map(|(_, from)| {
+                    let former = if from.former.is_some() {
+                        "&from-former=1"
+                    } else {
+                        ""
+                    };
+                    format!("{}&from={}{former}", last.url("diff"), from.at.number())
+                }),
             place: (is_file && !version.is_expired).then(|| last.clone()),
-            is_shown: node.version == shown_node.version && last.path == place.path,
+            is_shown: node.version == shown_node.version && last.target() == place.target(),
         });
         let goes_on = versions
             .get(number + 1)
@@ -268,8 +268,11 @@ struct Difference<'a> {
 /// Shows the diff from the file's version at the moment `from` to its version at the moment `at`. Both are query
 /// parameters.
 pub(crate) async fn diff(visit: &Visit) -> Result<Response> {
-    let place = visit.params().place(visit.client()).await?;
-    let from = place.at(visit.params().moment("from", visit.client()).await?);
+    let place = visit.params().version_place(visit.client()).await?;
+    let mut from = place.at(visit.params().moment("from", visit.client()).await?);
+    if visit.params().has("from-former") {
+        from = from.before_rename(visit.client()).await?;
+    }
     let text = async |place: &PageLocation| {
         let (bytes, node) = read(visit, place, COMPARED).await?;
         let text = decode(&bytes).filter(|_| node.size <= COMPARED as u64);

@@ -150,7 +150,7 @@ struct Folder<'a> {
 /// Shows the folder or the file at the requested path. A symbolic link redirects to its target.
 pub(crate) async fn files(visit: &Visit) -> Result<Response> {
     let client = visit.client();
-    let place = visit.params().place(visit.client()).await?;
+    let place = visit.params().version_place(visit.client()).await?;
     let pair = if place.is_past() {
         let present = place.present();
         let (then, now) = tokio::try_join!(place.find(client), present.find(client))?;
@@ -175,7 +175,7 @@ pub(crate) async fn files(visit: &Visit) -> Result<Response> {
             } else {
                 CleanPath::parse(&format!("{}/{to}", place.parent().path.as_str()))?
             };
-            Ok(redirect(&PageLocation { path, at }.url("files")))
+            Ok(redirect(&PageLocation::new(path, at).url("files")))
         }
     }
 }
@@ -310,7 +310,7 @@ pub(crate) async fn go(visit: &Visit) -> Result<Response> {
         CleanPath::root()
     };
     let at = params.moment("at", visit.client()).await?;
-    Ok(redirect(&PageLocation { path, at }.url("files")))
+    Ok(redirect(&PageLocation::new(path, at).url("files")))
 }
 
 #[derive(Template)]

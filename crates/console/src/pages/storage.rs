@@ -81,7 +81,7 @@ fn has_quota(node: &Node) -> bool {
 async fn search(client: &Client) -> Result<BTreeMap<String, (PageLocation, Node)>> {
     let path = CleanPath::root();
     let at = Moment::PRESENT;
-    let mut waiting = vec![(PageLocation { path, at }, client.stat("/").await?)];
+    let mut waiting = vec![(PageLocation::new(path, at), client.stat("/").await?)];
     let mut found = BTreeMap::new();
     while let Some((place, node)) = waiting.pop() {
         // A folder that the user may only pass through does not show its count.
@@ -126,7 +126,7 @@ pub(crate) async fn set_quota(visit: &Visit) -> Result<Response> {
         files: typed("files").map(count).transpose().map_err(Failure::invalid)?,
     };
     visit.client().set_quota(path.as_str(), quota).await?;
-    Ok(redirect(&PageLocation { path, at }.url("quotas")))
+    Ok(redirect(&PageLocation::new(path, at).url("quotas")))
 }
 
 #[derive(Template)]
@@ -146,7 +146,7 @@ pub(crate) async fn snapshots(visit: &Visit) -> Result<Response> {
         let path = CleanPath::root();
         let at = Moment::of_change(snapshot.at);
         let holds_space = past.holding_space.contains(&snapshot.name);
-        (snapshot.name, PageLocation { path, at }, holds_space)
+        (snapshot.name, PageLocation::new(path, at), holds_space)
     });
     let page = Snapshots {
         token: visit.token(),

@@ -71,11 +71,10 @@ fn events(versions: &[Version]) -> Vec<Event> {
         let event = |at, what, caller: &str, shown: &Version| {
             let node = shown.node.clone().unwrap_or_default();
             let mut remarks = Vec::new();
-            remarks.extend(
-                version
-                    .is_former
-                    .then(|| format!("under a former path: {}", version.path)),
-            );
+            remarks.extend(version.is_former.then(|| match version.path.as_str() {
+                "" => "under a former path that is not known; `restore --at --to` copies it".to_owned(),
+                path => format!("under a former path: {path}"),
+            }));
             remarks.extend(shown.is_expired.then(|| "the content has expired".to_owned()));
             Event {
                 at: Moment::of_change(at),
@@ -120,7 +119,7 @@ fn version_document(version: &Version, path: &str, style: Style) -> Option<Value
         document["caller"] = json!(version.caller);
     }
     if version.is_former {
-        document["former_path"] = json!(version.path);
+        document["former_path"] = json!(Some(&version.path).filter(|path| !path.is_empty()));
     }
     if version.is_expired {
         document["expired"] = json!(true);

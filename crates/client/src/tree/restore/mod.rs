@@ -160,11 +160,7 @@ impl Restore {
     }
 
     fn of_version(&self, client: Client, version: &Version, at: Moment) -> Prepared {
-        let mut from = TreePath::from(self.path.as_str());
-        if version.is_former {
-            from.target = version.place();
-            from.path.clone_from(&version.path);
-        }
+        let from = TreePath::of_version(&self.path, version);
         self.prepared(client, at, from, version.node.clone().unwrap_or_default())
     }
 
@@ -175,12 +171,8 @@ impl Restore {
             Err(missing @ Error::NotFound(_)) => missing,
             Err(error) => return Err(error),
         };
-        let has_ended = |version: &Version| (1..=at.number()).contains(&version.until);
-        let timeline = client.timeline_until(path.into(), move |found| found.iter().any(has_ended));
-        let timeline = timeline.await?;
-        let is_of_moment = |it: &&Version| it.is_former && (it.since..it.until).contains(&at.number());
-        let version = timeline.iter().find(is_of_moment).ok_or(missing)?;
-        Ok(self.of_version(client, version, at))
+        let version = client.former_version(path.into(), at).await?.ok_or(missing)?;
+        Ok(self.of_version(client, &version, at))
     }
 
     async fn by_default(&self, client: Client) -> Result<Prepared> {
@@ -290,7 +282,7 @@ impl Prepared {
         for version in &mut timeline {
             version.is_former = false;
         }
-        let is_emptied = !has_files(&self.client.at(self.at), self.from.path.clone()).await?;
+        let is_emptied = !has_files(&self.client.at(self.at), self.from.clone()).await?;
         let changes = Changes::below(&self.client, &self.restore.path, &timeline, 0);
         if !is_emptied {
             if let Ok(Ok(changes)) = tokio::time::timeout(SEARCH, changes).await
@@ -355,21 +347,21 @@ impl Prepared {
     }
 }
 
-/// Returns whether the directory at `path` has a file or a link at any depth.
-async fn has_files(client: &Client, path: String) -> Result<bool> {
-    let mut waiting = vec![path];
-    while let Some(path) = waiting.pop() {
-        let mut pages = client.pages(path.as_str(), "")?;
+/// Returns whether the directory `top` has a file or a link at any depth.
+async fn has_files(client: &Client, top: TreePath) -> Result<bool> {
+    let mut waiting = vec![top];
+    while let Some(folder) = waiting.pop() {
+        let mut pages = client.pages(folder.target.clone(), "")?;
         loop {
             let nodes = match pages.next().await {
                 Ok(Some(nodes)) => nodes,
                 Ok(None) => break,
-                Err(Error::Denied(_)) => return Err(hidden(&path)),
+                Err(Error::Denied(_)) => return Err(hidden(&folder.path)),
                 Err(error) => return Err(error),
             };
             for node in nodes {
                 if is_folder(&node) {
-                    waiting.push(format!("{path}/{}", node.name));
+                    waiting.push(folder.child(&node.name));
                 } else if !is_litter(&node.name) {
                     return Ok(true);
                 }

@@ -14,10 +14,6 @@ impl Prepared {
     /// Returns the plan that restores the part `below` of the path to the moment `at`.
     fn plan(&self, at: Moment, below: &str, selection: Option<Selection>) -> Plan<'static> {
         let restore = &self.restore;
-        let join = |top: &str| match below {
-            "" => top.to_owned(),
-            below => format!("{}{below}", top.trim_end_matches('/')),
-        };
         let is_main = at == self.at;
         let mut mode = Mode::Restore {
             deletes: restore.deletes || restore.by.is_some(),
@@ -29,11 +25,13 @@ impl Prepared {
                 merges: false,
             };
         }
-        let to = join(restore.destination());
-        let mut plan = Plan::new(&self.client.at(at), &join(&self.from.path), to.as_str(), mode);
-        if below.is_empty() {
-            plan.from = self.from.clone();
-        }
+        let to = match below {
+            "" => restore.destination().to_owned(),
+            below => format!("{}{below}", restore.destination().trim_end_matches('/')),
+        };
+        let names = below.split('/').skip(1);
+        let from = names.fold(self.from.clone(), |above, name| above.child(name));
+        let mut plan = Plan::new(&self.client.at(at), from, to.as_str(), mode);
         plan.is_copy = restore.is_copy();
         plan.is_exact = restore.at.is_none() || !is_main;
         plan.only_missing = restore.only_missing || !is_main && restore.by.is_none();

@@ -31,7 +31,7 @@ use minfs_proto::objects::object_keys::VERSION_MOMENTS;
 use minfs_proto::path::CleanPath;
 
 use self::renames::{Source, path_at, set_aside, source_of};
-use crate::domain::access::rights::{Demand, real_path};
+use crate::domain::access::rights::Demand;
 use crate::domain::command::{Refusal, Target};
 use crate::domain::state::{Change, Entry, EntryKind, PastEntry, Role, Stamp};
 use crate::domain::tables::ReadTables;
@@ -56,7 +56,8 @@ pub struct Span {
     /// The latest moment at which a read returns the entry, or `None` if the entry only waits for its removal. An entry
     /// whose content has expired early has such a moment, too.
     pub readable_at: Option<Stamp>,
-    /// The absolute path that the entry had, if that is not the path which was asked for.
+    /// The absolute path that the entry had, if that is not the path which was asked for. It is empty if the history of a
+    /// folder on that path is gone, or if the caller may not see the path.
     pub former_path: Option<String>,
     /// Where a rename has brought the entry from, also if it replaced another entry.
     pub source: Option<Source>,
@@ -314,10 +315,8 @@ impl Timeline {
                 return Ok(Found::Nothing);
             }
             let then = path_at(tables, directory, &name, branch.at)?;
-            former_path = match then.filter(|path| demand.check_path(Some(path), path).is_ok()) {
-                Some(path) => Some(path),
-                None => Some(real_path(tables, directory, &name)?.unwrap_or_default()),
-            };
+            let visible = then.filter(|path| demand.check_path(Some(path), path).is_ok());
+            former_path = Some(visible.unwrap_or_default());
         }
         let last = way.last();
         let above = way.iter().rev().skip(1).filter_map(|link| link.end.as_ref());
