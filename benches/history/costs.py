@@ -1,6 +1,7 @@
 """Measures what the history costs: CPU time beside another release, metadata, and searches. scripts/bench-history.sh runs it."""
 
 import argparse
+import math
 import os
 import shutil
 import sqlite3
@@ -72,14 +73,17 @@ def write_tree(top: Path, files: int) -> None:
         (folder / f"file-{number}").write_bytes(os.urandom(200 + number * 7919 % 8000))
 
 
-def commit(database: Path, commits: int, pause: float = 0) -> None:
-    """Commits one row at a time. SQLite creates and deletes its journal for each."""
+def commit(database: Path, commits: int, pause: float = 0, seconds: float = math.inf) -> int:
+    """Commits one row at a time, and returns how many it has had time for. SQLite creates and deletes its journal for each."""
     with closing(sqlite3.connect(database, autocommit=True)) as connection:
         connection.execute("create table if not exists rows (id integer primary key, value blob)")
         begun = time.monotonic()
         for number in range(commits):
+            if time.monotonic() > begun + seconds:
+                return number
             connection.execute("replace into rows values (?, ?)", (number % 1000, os.urandom(100)))
             time.sleep(max(0, begun + number * pause - time.monotonic()))
+    return commits
 
 
 def print_cpu_times(work: Path, other: Path, rounds: int) -> None:
@@ -95,7 +99,7 @@ def print_cpu_times(work: Path, other: Path, rounds: int) -> None:
         for _ in range(5):
             it.minfs("cp", "-r", tree, "minfs:/")
 
-    jobs: dict[str, Callable[[Server], None]] = {
+    jobs: dict[str, Callable[[Server], object]] = {
         "20,000 puts, five times to the same names": put,
         "`tar -x` of 20,000 files": lambda it: run("tar", "-xf", work / "tree.tar", "-C", it.mount),
         "`git clone` of 20,000 files": lambda it: run("git", "clone", "--no-local", repository, it.mount / "clone"),
@@ -120,12 +124,13 @@ def print_cpu_times(work: Path, other: Path, rounds: int) -> None:
 def print_metadata(minutes: int) -> None:
     """The first two minutes fill the 1,000 versions that each name may have, and the requests that the servers remember."""
     sizes = []
+    commits = 0
     begun = time.monotonic()
     with server(PROGRAMS) as it:
         for _ in range(2 + minutes):
-            commit(it.mount / "db", 60 * COMMITS_PER_SECOND, 1 / COMMITS_PER_SECOND)
+            commits += commit(it.mount / "db", 60 * COMMITS_PER_SECOND, 1 / COMMITS_PER_SECOND, seconds=60)
             sizes.append(it.metadata_bytes() / 1e6)
-    rate = len(sizes) * 60 * COMMITS_PER_SECOND / (time.monotonic() - begun)
+    rate = commits / (time.monotonic() - begun)
     hourly = (sizes[-1] - sizes[1]) * 60 / minutes
     each = ", ".join(f"{size:.1f}" for size in sizes)
     print(f"\nSQLite at {rate:.0f} commits a second adds {hourly:.1f} MB of metadata an hour (MB after each minute: {each}).")

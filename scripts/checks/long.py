@@ -216,7 +216,7 @@ def all_parts(full: bool) -> dict[str, Part]:
         "install-release": install("the files of a release, the quick start from its archive, and actionlint", "release", "release"),
         "install-package": install("the Debian package", "package", "package"),
         "install-image": install("the container image and the compose files", "image", "image compose"),
-        "install-helm": install("the Helm chart under a real kubelet", "helm", "helm csi kubelet s3"),
+        "install-helm": install("the Helm chart under a real kubelet", "helm", "helm kubelet s3"),
         "install-csi": install("volumes under a real kubelet, and csi-sanity", "csi", "helm csi kubelet fuse"),
         "install-cargo": Part("cargo install --locked; a release build", Step("python3 -u tests/install/cargo.py"), root=True),
         "s3-clients": Part("the S3 clients of the manual; it builds two", Step("scripts/s3-compatibility.sh"), tools="s3-clients"),

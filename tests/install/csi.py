@@ -329,4 +329,6 @@ def test(work):
 
 if set(sys.argv[1:]) - set(PARTS):
     sys.exit(__doc__)
+if not (Path.home() / ".cache/minfs/csi/complete").exists():
+    sys.exit("run: scripts/setup.sh csi")
 on_node(test)

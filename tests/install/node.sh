@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # A real Kubernetes of one node: API server, controllers, scheduler, kubelet, kube-proxy, CoreDNS, containerd and runc.
-# It needs root, cgroup v1 and `scripts/setup.sh helm csi kubelet`, but no registry. Start it in the root of the checkout.
+# It needs root, cgroup v1 and `scripts/setup.sh helm kubelet`, but no registry. Start it in the root of the checkout.
+# After `scripts/setup.sh csi`, it also has the images of the CSI sidecars.
 #
 #   node.sh up               starts the node, with the image of the programs in MINFS_BIN_DIR [target/release]
 #   node.sh run COMMAND...   runs a command on the node, with kubectl, helm and ctr set up
@@ -73,6 +74,7 @@ make_images() {
     printf '%s\n' root:x:0:0::/:/bin/sh app:x:1000:1000::/tmp:/bin/sh >"$tree/etc/passwd"
     pack host:local '{"Env":["PATH=/usr/bin:/usr/sbin"],"Cmd":["sleep","inf"]}'
 
+    [[ -e "$tools/csi/complete" ]] || return 0
     for name in csi-provisioner csi-resizer csi-snapshotter registrar; do
         install -D --strip "$tools/csi/bin/$name" "$tree/$name"
         { ldd "$tree/$name" 2>/dev/null || true; } | sed -n 's|^\t[^/]*\(/.*\) (0x.*|\1|p' | while read -r library; do
@@ -228,7 +230,7 @@ run() {
 up() {
     ! first >/dev/null || fail "a node runs in $dir"
     [[ -d /sys/fs/cgroup/memory ]] || fail "this script knows only cgroup v1"
-    [[ -x "$tools/csi/bin/registrar" && -e "$deb/complete" ]] || fail "run: scripts/setup.sh helm csi kubelet"
+    [[ -e "$deb/complete" ]] || fail "run: scripts/setup.sh helm kubelet"
     mkdir -m 700 "$dir"
     write_settings
     wrap_iptables
