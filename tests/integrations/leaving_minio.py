@@ -136,8 +136,10 @@ class Journey(unittest.TestCase):
         self.assertIn("lifts the s3_actions of shop-user", done.stderr)
         servers.until("the limit has ended", lambda: ("delete_object_tagging", "other") in allowed(site.endpoint, "shop-user"))
         demote = "mc admin policy detach old readwrite shop --user shop-user; mc admin user svcacct rm old service\n"
+        demote += "mc admin user disable old reader\n"
         done = peers.shell(demote + guide.replace("http://minio:9000", url), home, **variables)
         self.assertIn("deletes the key service", done.stderr)
+        self.assertNotIn(b"/photos", site.minfs("user", "show", "reader"))
         servers.until("both have lost all rights", lambda: not allowed(site.endpoint, "shop-user") | allowed(site.endpoint, "service"))
         done = peers.shell("mc ready new && mc mb new/more && mc anonymous set download new/more && mc find new/photos --tags k=v")
         self.assertIn("public/a.jpg", done.stdout, done)

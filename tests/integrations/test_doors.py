@@ -56,6 +56,13 @@ class Doors(unittest.TestCase):
         self.assertEqual(sorted(os.listdir(top / "kept")), ["a", "new", "queued"])
         self.assertEqual(self.site.minfs("cat", "/files/secret/a"), b"secret")
 
+    def test_a_personal_mount_refuses_to_overwrite_what_it_may_not_read(self):
+        self.site.fill("/files", {"secret/a": "secret"})
+        self.set_policy(denial("s3:GetObject", "/secret/*"))
+        with self.as_anna():
+            top = sites.mount(self, self.site, "-o", "personal") / "files"
+        self.assertRaises(PermissionError, (top / "secret/a").write_text, "other")
+
     def test_the_common_policies_leave_mounts_alone(self):
         self.site.add_user("bert")
         self.set_policy(
@@ -102,16 +109,25 @@ class Doors(unittest.TestCase):
         self.s3.create_bucket(Bucket="his")
         self.s3.put_object(Bucket="his", Key="a", Body=b"text", GrantRead='id="bert"')
         sites.client("s3", self.site.endpoint, key).get_object(Bucket="his", Key="a")
+        self.s3.put_bucket_acl(Bucket="gone", GrantRead='id="bert"')
+        self.s3.create_bucket(Bucket="tagged")
+        self.s3.put_object(Bucket="tagged", Key="a", Body=b"text", Tagging="public=yes")
+        by_tag = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::tagged/*",
+                  "Condition": {"StringEquals": {"s3:ExistingObjectTag/public": "yes"}}}
+        self.s3.put_bucket_policy(Bucket="tagged", Policy=json.dumps({"Statement": [by_tag]}))
+        self.assertTrue(self.is_public("a", "tagged"))
         older = self.site.json("backup", "create", place)["name"]
+        self.s3.delete_object_tagging(Bucket="tagged", Key="a")
         self.s3.put_object_acl(Bucket="his", Key="a", ACL="private")
         self.s3.put_object_acl(Bucket="files", Key="a", ACL="private")
         self.site.minfs("rm", "-r", "/gone")
         self.site.minfs("backup", "create", place)
 
         restored = self.start("--restore", place / older)
-        self.assertEqual([self.is_public("a", bucket, restored) for bucket in ("files", "gone")], [False, False])
+        self.assertEqual([self.is_public("a", bucket, restored) for bucket in ("files", "gone", "tagged")], [False] * 3)
         bert = sites.client("s3", restored.endpoint, restored.add_key("bert"))
         self.assertEqual(sites.code_of(bert.get_object, Bucket="his", Key="a"), "AccessDenied")
+        self.assertEqual(sites.code_of(bert.list_objects_v2, Bucket="gone"), "AccessDenied")
         restored.s3.put_public_access_block(Bucket="files", PublicAccessBlockConfiguration={"BlockPublicAcls": True})
         self.assertTrue(self.is_public("a", site=restored))
 

@@ -318,7 +318,7 @@ class Restores(unittest.TestCase):
         site.s3.delete_object(Bucket="data", Key="u/a")
         self.assertIn(b"100", site.minfs("quota", "/data/u"))
 
-    def test_a_restore_says_that_erased_versions_do_not_come_back(self):
+    def test_versions_that_were_deleted_by_their_ids_come_back(self):
         site = self.start("--bucket", "data")
         site.s3.put_bucket_versioning(Bucket="data", VersioningConfiguration={"Status": "Enabled"})
         site.minfs("mkdir", "-p", "/data/deep/empty")
@@ -327,7 +327,18 @@ class Restores(unittest.TestCase):
         for key in ("flat/a", "more/sub/a"):
             version = site.s3.put_object(Bucket="data", Key=key, Body=b"x")["VersionId"]
             site.s3.delete_object(Bucket="data", Key=key, VersionId=version)
-            self.assertIn(b"deleted by their ids", site.attempt("restore", f"/data/{key[:4]}").stderr)
+            site.minfs("restore", f"/data/{key[:4]}")
+            self.assertEqual(site.s3.get_object(Bucket="data", Key=key)["Body"].read(), b"x")
+        # As `mc rb --force` does.
+        site.s3.create_bucket(Bucket="plain")
+        site.put("/plain/saved", "good")
+        site.put("/plain/saved", "bad")
+        then = site.json("log", "/plain/saved")["versions"][0]["at"]
+        for version in site.s3.list_object_versions(Bucket="plain")["Versions"][::-1]:
+            site.s3.delete_object(Bucket="plain", Key="saved", VersionId=version["VersionId"])
+        site.s3.delete_bucket(Bucket="plain")
+        site.minfs("restore", "--at", then, "/plain")
+        self.assertEqual(site.minfs("cat", "/plain/saved"), b"good")
 
     def test_the_commands_say_when_a_full_disk_takes_the_history(self):
         site = self.start()

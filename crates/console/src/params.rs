@@ -10,7 +10,7 @@ use minfs_daemon::settings::{times, values};
 use percent_encoding::percent_decode_str;
 
 use crate::failure::{Failure, Result};
-use crate::place::PageLocation;
+use crate::place::{FORMER, PageLocation};
 
 /// The minimum number of decimal digits of a stamp (the time-based number of a change) in this century. No other way to
 /// write a time has this many digits, so the length identifies a stamp.
@@ -113,17 +113,26 @@ impl Params {
         Ok(PageLocation::new(path, at))
     }
 
-    /// Like [`Self::place`], but the parameter `former` selects a version of the file from before it came to that path.
-    pub(crate) async fn version_place(&self, client: &Client) -> Result<PageLocation> {
-        let place = self.place(client).await?;
-        if self.has("former") {
-            return place.before_rename(client).await;
+    /// Returns the path at the moment in the parameter `name`, which may also select a version of the file from before it
+    /// came to that path.
+    pub(crate) async fn version(&self, name: &str, client: &Client) -> Result<PageLocation> {
+        let path = self.path()?;
+        match self
+            .get(name)
+            .strip_suffix(FORMER)
+            .and_then(|stamp| stamp.parse().ok())
+        {
+            Some(stamp) => {
+                PageLocation::new(path, Moment::of_change(stamp))
+                    .before_rename(client)
+                    .await
+            }
+            None => Ok(PageLocation::new(path, self.moment(name, client).await?)),
         }
-        Ok(place)
     }
 
     pub(crate) async fn past_place(&self, client: &Client) -> Result<PageLocation> {
-        let place = Some(self.version_place(client).await?).filter(PageLocation::is_past);
+        let place = Some(self.version("at", client).await?).filter(PageLocation::is_past);
         place.ok_or_else(|| Failure::invalid("a restore needs a time in the past"))
     }
 

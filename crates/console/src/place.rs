@@ -16,6 +16,9 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_');
 
+/// Follows the number of a moment at which the file had another path.
+pub(crate) const FORMER: &str = "-former";
+
 /// Percent-encodes a value for use in a query.
 pub(crate) fn encode(value: &str) -> String {
     utf8_percent_encode(value, ESCAPED).to_string()
@@ -124,11 +127,19 @@ impl PageLocation {
         ancestors
     }
 
+    /// Returns the value of a parameter that selects this version of the file.
+    pub(crate) fn version(&self) -> String {
+        match self.former {
+            Some(_) => format!("{}{FORMER}", self.at.number()),
+            None if self.is_past() => self.at.number().to_string(),
+            None => String::new(),
+        }
+    }
+
     pub(crate) fn url(&self, view: &str) -> String {
         let path = encode(self.path.as_str());
         if self.is_past() {
-            let former = if self.former.is_some() { "&former=1" } else { "" };
-            format!("{view}?path={path}&at={}{former}", self.at.number())
+            format!("{view}?path={path}&at={}", self.version())
         } else {
             format!("{view}?path={path}")
         }

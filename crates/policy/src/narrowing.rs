@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::access::{Access, AccessDocument, Block, Ownership};
 use super::acl::Grantee;
+use super::actions::Action;
 use super::document::list_of;
 use super::quirks::Quirk;
 
@@ -55,19 +56,19 @@ pub fn without_acls(stored: &[u8]) -> Option<Vec<u8>> {
     Some(document.bytes())
 }
 
-/// Returns the stored settings with a public access block that suspends the bucket's public policy and public ACL.
-/// Returns `None` if neither is public.
-pub fn without_public_access(stored: &[u8]) -> Option<Vec<u8>> {
+/// Returns the stored settings without the `Allow` statements of a policy that depends on the tags of objects. Returns
+/// `None` if the policy does not depend on them, or allows nothing.
+pub fn without_access_by_tags(stored: &[u8]) -> Option<Vec<u8>> {
     let access = Access::of(stored);
-    if !access.is_public() {
+    if !Action::ALL
+        .iter()
+        .any(|(action, ..)| access.looks_at_tags(*action))
+    {
         return None;
     }
-    let block = Block {
-        ignore_public_acls: true,
-        restrict_public_buckets: true,
-        ..Block::default()
-    };
-    Some(with_block(access.stored, block)).filter(|blocked| blocked != stored)
+    let mut narrowed = access.stored.clone();
+    narrowed.policy = narrowed_policy(narrowed.policy.as_deref(), None);
+    (narrowed != access.stored).then(|| narrowed.bytes())
 }
 
 fn with_block(mut document: AccessDocument, block: Block) -> Vec<u8> {

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use minfs_policy::narrowing::{narrowed_access, without_acls, without_public_access, without_public_acls};
+use minfs_policy::narrowing::{narrowed_access, without_access_by_tags, without_acls, without_public_acls};
 use minfs_proto::ids::InodeId;
 
 use super::admissions::{Admission, Admissions};
@@ -26,7 +26,8 @@ pub(super) struct S3Limits {
 }
 
 impl S3Limits {
-    /// Adds what `newest` has taken away from the restored backup `own`. A bucket that `newest` lacks is not public.
+    /// Adds what `newest` has taken away from the restored backup `own`. A bucket that `newest` lacks gives no
+    /// access, because its last settings are not known. Neither does a policy that depends on tags, which may have changed.
     pub fn add(&mut self, own: &Admissions, newest: &Admissions) {
         self.is_outdated = true;
         for (inode, (name, _)) in own.buckets.iter().chain(&newest.buckets) {
@@ -37,12 +38,8 @@ impl S3Limits {
                 .buckets
                 .get(inode)
                 .map_or(own.access_of(*inode), |(_, access)| access.as_slice());
-            let narrowed = if newest.directories.contains(inode) {
-                narrowed_access(so_far, newest.access_of(*inode))
-            } else {
-                without_public_access(so_far)
-            };
-            if let Some(access) = narrowed {
+            let narrowed = narrowed_access(so_far, newest.access_of(*inode));
+            if let Some(access) = without_access_by_tags(narrowed.as_deref().unwrap_or(so_far)).or(narrowed) {
                 self.buckets.insert(*inode, (name.clone(), access));
             }
         }

@@ -415,3 +415,38 @@ async fn a_version_outlasts_the_erasure_of_a_former_parent_without_a_path() {
     scene.restored(&["--at", at, "/a/f", "--to", "/copy"]).await;
     assert_eq!(scene.cat("/copy").await, "good");
 }
+
+#[tokio::test]
+async fn the_reversal_names_who_has_undeleted_a_folder() {
+    let scene = TestEnv::unused();
+    scene.run(&["mkdir -p /d/sub"]).await;
+    let anna = scene.client_of("anna").await;
+    anna.create("/d/sub/f", Kind::File).await.unwrap();
+    scene.run(&["snapshot create then"]).await;
+    scene
+        .client_of("bert")
+        .await
+        .delete("/d/sub", true)
+        .await
+        .unwrap();
+    let restored = scene.restored(&["--at", "then", "--by", "bert", "/d"]).await;
+    anna.create("/d/later", Kind::File).await.unwrap();
+    scene.run_printed(&restored["reverse"]).await;
+    let names = anna.list("/d").await.unwrap().into_iter().map(|it| it.name);
+    assert_eq!(Vec::from_iter(names), ["later"], "{restored}");
+}
+
+#[tokio::test]
+async fn a_database_is_not_restored_without_its_log_by_default() {
+    let scene = TestEnv::unused();
+    scene
+        .run(&[
+            "put /db empty",
+            "put /db-wal commits",
+            "put /db checkpoint",
+            "rm /db-wal",
+        ])
+        .await;
+    assert_eq!(scene.minfs(&["restore", "/db"]).await.0, Exit::Mistake);
+    assert_eq!(scene.cat("/db").await, "checkpoint");
+}

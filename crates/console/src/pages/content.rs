@@ -68,7 +68,7 @@ impl Media {
 }
 
 pub(crate) async fn preview(visit: &Visit) -> Result<Response> {
-    let place = visit.params().version_place(visit.client()).await?;
+    let place = visit.params().version("at", visit.client()).await?;
     let mut response = file(&visit.request, &visit.files, &place).await?;
     if let Some((media, content_type)) = Media::of(place.name()) {
         set(&mut response, header::CONTENT_TYPE, content_type);
@@ -83,7 +83,7 @@ pub(crate) async fn preview(visit: &Visit) -> Result<Response> {
 }
 
 pub(crate) async fn download(visit: &Visit) -> Result<Response> {
-    let place = visit.params().version_place(visit.client()).await?;
+    let place = visit.params().version("at", visit.client()).await?;
     attachment(&visit.request, &visit.files, &place).await
 }
 

@@ -186,14 +186,7 @@ fn events(place: &PageLocation, shown_node: &Node, versions: &[Version]) -> Vec<
                 .filter(|(before, _)| {
                     is_file && !has_moved && before.node.as_ref().is_some_and(|it| it.kind() == Kind::File)
                 })
-                .map(|(_, from)| {
-                    let former = if from.former.is_some() {
-                        "&from-former=1"
-                    } else {
-                        ""
-                    };
-                    format!("{}&from={}{former}", last.url("diff"), from.at.number())
-                }),
+                .map(|(_, from)| format!("{}&from={}", last.url("diff"), from.version())),
             place: (is_file && !version.is_expired).then(|| last.clone()),
             is_shown: node.version == shown_node.version && last.target() == place.target(),
         });
@@ -268,11 +261,8 @@ struct Difference<'a> {
 /// Shows the diff from the file's version at the moment `from` to its version at the moment `at`. Both are query
 /// parameters.
 pub(crate) async fn diff(visit: &Visit) -> Result<Response> {
-    let place = visit.params().version_place(visit.client()).await?;
-    let mut from = place.at(visit.params().moment("from", visit.client()).await?);
-    if visit.params().has("from-former") {
-        from = from.before_rename(visit.client()).await?;
-    }
+    let place = visit.params().version("at", visit.client()).await?;
+    let from = visit.params().version("from", visit.client()).await?;
     let text = async |place: &PageLocation| {
         let (bytes, node) = read(visit, place, COMPARED).await?;
         let text = decode(&bytes).filter(|_| node.size <= COMPARED as u64);

@@ -150,7 +150,7 @@ struct Folder<'a> {
 /// Shows the folder or the file at the requested path. A symbolic link redirects to its target.
 pub(crate) async fn files(visit: &Visit) -> Result<Response> {
     let client = visit.client();
-    let place = visit.params().version_place(visit.client()).await?;
+    let place = visit.params().version("at", visit.client()).await?;
     let pair = if place.is_past() {
         let present = place.present();
         let (then, now) = tokio::try_join!(place.find(client), present.find(client))?;

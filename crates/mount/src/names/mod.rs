@@ -238,7 +238,11 @@ impl Fs {
             }
             // Another client has created the file since the kernel looked it up. Open that file instead.
             let attr = match self.lookup(place.clone()).await {
-                Err(Errno::ENOENT) => continue,
+                // A personal mount does not show a name that its user may not read.
+                Err(Errno::ENOENT) => match self.child(&self.present(place.parent)?, &place.name).await {
+                    Err(Errno::EACCES) => return Err(Errno::EACCES),
+                    Ok(_) | Err(_) => continue,
+                },
                 attr => attr?,
             };
             let is_allowed = node.uid == 0 || node.uid == self.shown(attr).uid && attr.perm & 0o6600 == 0o600;

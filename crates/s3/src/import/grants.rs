@@ -432,7 +432,7 @@ mod tests {
                 true,
             ),
             (&["Allow *Object,ListBucket one,one/*"], "Write/one", false),
-            (&["Allow * one,one/*.jpg"], "", true),
+            (&["Allow * one,one/*.jpg"], "Read/one", true),
             (
                 &["Allow * *", "Deny GetObject one/secret"],
                 "Administer/one2",
@@ -449,8 +449,16 @@ mod tests {
                 "Write/one/ann",
                 true,
             ),
-            (&["Allow * one/*", "Allow ListBucket *"], "Administer/one", true),
-            (&["Allow * one/ann/*", "Allow ListBucket one bob/*"], "", true),
+            (
+                &["Allow * one/*", "Allow ListBucket *"],
+                "Administer/one Read/one2",
+                true,
+            ),
+            (
+                &["Allow * one/ann/*", "Allow ListBucket one bob/*"],
+                "Write/one/ann",
+                true,
+            ),
         ];
         for (statements, grants, is_lost) in cases {
             assert_eq!(

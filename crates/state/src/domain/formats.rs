@@ -236,7 +236,7 @@ pub const WITH_EVERY_SAVE: u32 = 18;
 /// When space is short, the leader can free the content of single history entries.
 pub const WITH_SHED_CONTENT: u32 = 18;
 /// A single entry can be erased from the history or from a deleted directory. Nothing but an erasure takes content out
-/// of a snapshot.
+/// of a snapshot, and a version that is deleted by its id stays in the history.
 pub const WITH_COMPLETE_ERASURE: u32 = 18;
 /// A directory can keep its history for a shorter time than the cluster does.
 pub const WITH_FOLDER_RETENTION: u32 = 18;

@@ -156,7 +156,7 @@ impl Log {
             let changes = Changes::read(client, &path, None).await?;
             for path in &changes.hidden {
                 print_error(&printable(&format!(
-                    "the changes in {path} are missing: it has moved to a place that you may not read"
+                    "the changes in {path} are missing: you may not list that folder where it is now"
                 )));
             }
             bursts = Some(changes.bursts());

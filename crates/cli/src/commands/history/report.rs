@@ -258,7 +258,7 @@ impl Report<'_> {
         let is_undeleted = |path: &&String| !self.summary.without_versions.contains(path);
         add(
             &mut self.seen.versioned.iter().filter(is_undeleted),
-            "comes back without the S3 versions that were deleted by their ids, if there were any",
+            "comes back without the older S3 versions that were deleted by their ids, if there were any",
         );
         add(
             &mut self.database_log.iter(),
@@ -285,7 +285,7 @@ impl Report<'_> {
         }
         if self.is_empty() {
             warnings.push(format!(
-                "{} had no files at that time. `minfs log` shows earlier changes. The history does not keep S3 versions that were deleted by their ids",
+                "{} had no files at that time. `minfs log` shows earlier changes",
                 self.path
             ));
         }

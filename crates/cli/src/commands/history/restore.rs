@@ -140,6 +140,16 @@ impl Restore {
         let path = clean(&self.path)?;
         let to = clean(self.to.as_ref().unwrap_or(&self.path))?;
         let prepared = self.prepare(client, out, &path, &to).await?;
+        let database_log = database_log(client, &prepared, &to).await;
+        if let Some(log) = &database_log
+            && prepared.now.is_some()
+            && !self.at.is_given()
+        {
+            return Err(Error::FailedPrecondition(format!(
+                "{to} is a database whose last commits were in {log}, so an earlier version of it alone would lack them: close the database, and restore its folder to a moment that `minfs log` lists"
+            ))
+            .into());
+        }
         let mut before = None;
         if prepared.now.as_ref().is_some_and(is_folder) && !self.dry_run {
             before = Some(client.present_moment(&to).await?);
@@ -173,7 +183,6 @@ impl Restore {
         {
             restorer = first_user_after(client, changed, before).await;
         }
-        let database_log = database_log(client, &prepared, &to).await;
         let report = Report {
             typed: self.to.as_ref().unwrap_or(&self.path),
             path: &path,

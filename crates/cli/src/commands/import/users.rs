@@ -140,6 +140,7 @@ impl<'a> UsersFile<'a> {
         let mut ended = Vec::new();
         for holder in present {
             let name = &holder.name;
+            let known = ended.len();
             for id in holder.keys.iter().map(|key| &key.id) {
                 let is_imported = |user: &User| user.keys.iter().any(|key| key.id == *id);
                 let was_imported = self.path.with_file_name(secret_file(directory, id)).exists();
@@ -149,6 +150,14 @@ impl<'a> UsersFile<'a> {
                     ));
                     ended.push(id);
                 }
+            }
+            let is_holder = |user: &User| holder_of(&user.keys[0].id, users, present) == Some(holder);
+            // She may have made other keys meanwhile.
+            if ended.len() > known && !users.iter().any(is_holder) {
+                self.notes.push(format!(
+                    "the users file revokes all grants of {name}, who has no key at MinIO"
+                ));
+                self.text += &format!("  {}:\n    prune_grants: true\n", json!(name));
             }
         }
         if !ended.is_empty() {

@@ -189,7 +189,7 @@ impl Restore {
         };
         let timeline = client.timeline_until(path.into(), is_enough).await?;
         match choose(&timeline, is_copy) {
-            Choice::Saves(saves) => self.of_save(client, &timeline[0], &saves).await,
+            Choice::Saves(saves) => self.of_save(client, &timeline, &saves).await,
             Choice::Last(last) => {
                 let mut prepared = self.of_version(client, last, Moment::of_change(last.at));
                 let older = timeline.iter().skip_while(|version| *version != last);
@@ -216,8 +216,9 @@ impl Restore {
         }
     }
 
-    /// Takes the first of `saves` whose content differs from that of `present`.
-    async fn of_save(&self, client: Client, present: &Version, saves: &[&Version]) -> Result<Prepared> {
+    /// Takes the first of `saves` whose content differs from that of the first version of `timeline`.
+    async fn of_save(&self, client: Client, timeline: &[Version], saves: &[&Version]) -> Result<Prepared> {
+        let present = &timeline[0];
         let now = present.node.clone().unwrap_or_default();
         let mut other = None;
         for (index, save) in saves.iter().enumerate() {
@@ -240,8 +241,16 @@ impl Restore {
             .map(|index| &saves[index])
             .or(saves.iter().find(has_other_attributes))
         else {
+            let why = if timeline
+                .iter()
+                .any(|it| it.is_interim && is_other_save(it, present))
+            {
+                "its earlier versions are from while a program had it open, so they may be half written"
+            } else {
+                "the history has no earlier content of it"
+            };
             return Err(Error::NotFound(format!(
-                "nothing was deleted: {}, and the history has no earlier content of it",
+                "nothing was deleted: {}, and {why}",
                 self.path
             )));
         };

@@ -274,7 +274,7 @@ pub(crate) const ERASED: &str = minfs_client::proto::objects::object_keys::ERASE
 /// write it.
 pub(crate) const ERASED_ID: &str = ".erased.id";
 
-/// Deletes a version, and leaves a trace for the event sender. A permanently deleted version vanishes from the history,
+/// Deletes a version, and leaves a trace for the event sender. A deleted version vanishes from the listings,
 /// but its event needs the key. So the same atomic step creates and deletes a file that records the key.
 ///
 /// Returns `false` if nothing was done, because the bucket sends no events or the step failed. The caller then deletes

@@ -18,7 +18,7 @@ use super::past::{ChangeContext, file_past, keep_as_it_was, release, remove_past
 use super::read_versions::{RecordKind, Records, Version, VersionRecord, Versions, View};
 use crate::domain::blocks::replicas::discard_open_writes;
 use crate::domain::command::AttributeChange;
-use crate::domain::formats::{WITH_CLOCK_GUARDS, WITH_COMPLETE_ERASURE, WITH_VERSIONS};
+use crate::domain::formats::{WITH_CLOCK_GUARDS, WITH_VERSIONS};
 use crate::domain::state::{Change, Directory, Entry, EntryKind, ObjectLock, Origin, PastEntry, Role, Stamp};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::buckets::{
@@ -183,8 +183,8 @@ pub(crate) fn unlist<T: Tables>(
     }
 }
 
-/// Removes the content of a deleted version from the history, unless a snapshot has it. One version has several history
-/// entries if its attributes were changed.
+/// Removes the content of a deleted version from the history and from the snapshots, as the logs of older formats demand.
+/// One version has several history entries if its attributes were changed.
 pub(crate) fn erase<T: Tables>(
     tables: &mut T,
     context: ChangeContext<'_>,
@@ -203,11 +203,6 @@ pub(crate) fn erase<T: Tables>(
         match kind {
             RecordKind::Past(past) if past.until < stored => break,
             RecordKind::Past(past) if past.entry.stored() == stored && !past.is_version() => {
-                if context.format >= WITH_COMPLETE_ERASURE
-                    && tables.snapshot_in(past.entry.first(), past.until)?
-                {
-                    continue;
-                }
                 if past.is_marker() {
                     strip(tables, context.now_ms, directory, &name, &past)?
                 } else {

@@ -33,6 +33,9 @@ use crate::domain::tree::walk::{Dentry, LastLink, Missing, allowed, is_in_tree, 
 /// If a program that keeps its file open pauses for this many milliseconds, the history keeps the version so far.
 const PAUSE_MS: i64 = 1000;
 
+/// After an `fsync`, a pause of this many milliseconds is enough to keep the version. No person saves faster.
+const SYNCED_PAUSE_MS: i64 = 100;
+
 /// Before [`WITH_EVERY_SAVE`], a file that a session deleted within this many milliseconds of creating it left no
 /// history, and a shorter pause did not end a save.
 const SHORT_LIFE_MS: i64 = 5000;
@@ -409,6 +412,14 @@ fn is_amendment<T: ReadTables>(
     }
     let goes_on = goes_on(context, old, revision);
     let is_same_step = match revision {
+        // A database that never pauses keeps one synced state for each `PAUSE_MS`.
+        Revision::Content {
+            is_same_save: false, ..
+        } => {
+            goes_on
+                && follows_within(context, old, SYNCED_PAUSE_MS)
+                && context.stamp.ms() - old.first().ms() < PAUSE_MS
+        }
         Revision::Content { .. } => goes_on && follows_within(context, old, PAUSE_MS),
         Revision::Attributes => follows_within(context, old, PAUSE_MS),
         Revision::Rewrite => context.stamp.ms() - old.since.ms() < PAUSE_MS,

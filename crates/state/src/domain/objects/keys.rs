@@ -14,6 +14,7 @@ use crate::domain::blocks::pieces::add_references;
 use crate::domain::blocks::replicas::discard_open_writes;
 use crate::domain::command::{Applied, AttributeChange, Condition, Outcome, Refusal, Target};
 use crate::domain::content::finalize::check_condition;
+use crate::domain::formats::WITH_COMPLETE_ERASURE;
 use crate::domain::history::change_versions::{deleted, erase, file_of_folder, make_implicit, unlist};
 use crate::domain::history::past::{ChangeContext, file_past, retire};
 use crate::domain::history::read_versions::{RecordKind, Version, Versions, View, has_roles, names_of_key};
@@ -389,10 +390,10 @@ fn mark_deleted<T: Tables>(
     file_past(tables, directory, name, None, &marker)
 }
 
-/// Deletes one version or delete marker. If it was the newest, the previous version becomes current again.
+/// Deletes one version or delete marker. If it was the newest, the previous version becomes current again. The content
+/// stays in the ordinary history until it expires, so that `mc rb --force` can be undone like any other deletion.
 ///
-/// `expired` is set when a lifecycle rule requests the deletion. The current object must then stay unchanged, and the
-/// content stays in the ordinary history until it expires. Otherwise only snapshots keep the content.
+/// `expired` is set when a lifecycle rule requests the deletion. The current object must then stay unchanged.
 pub(crate) fn delete_version<T: Tables>(
     tables: &mut T,
     context: ChangeContext<'_>,
@@ -433,7 +434,7 @@ pub(crate) fn delete_version<T: Tables>(
         allowed!(Way::to(tables, context, &key)?);
     }
     unlist(tables, context, key.view, &version)?;
-    if !expired && !version.is_marker {
+    if context.format < WITH_COMPLETE_ERASURE && !expired && !version.is_marker {
         erase(
             tables,
             context,

@@ -299,7 +299,7 @@ impl Timeline {
         demand: Demand<'_>,
         branch: &Branch,
         way: &[Link],
-        (directory, name, entry): (InodeId, String, Entry),
+        (directory, name, mut entry): (InodeId, String, Entry),
         since: Stamp,
     ) -> Result<Found, T::Error> {
         let mut former_path = None;
@@ -317,6 +317,11 @@ impl Timeline {
             let then = path_at(tables, directory, &name, branch.at)?;
             let visible = then.filter(|path| demand.check_path(Some(path), path).is_ok());
             former_path = Some(visible.unwrap_or_default());
+        }
+        if entry.first() < since
+            && let Some(author) = undeleter(tables, way, since)?
+        {
+            entry.attributes.author = author;
         }
         let last = way.last();
         let above = way.iter().rev().skip(1).filter_map(|link| link.end.as_ref());
@@ -402,6 +407,22 @@ fn links_at<T: ReadTables>(
     }
     way.reverse();
     Ok(way)
+}
+
+/// Returns who has brought back a deleted directory on `way` at `since`, if that is how the way came about. The entries
+/// below that directory keep their authors, who have done nothing at that moment.
+fn undeleter<T: ReadTables>(tables: &T, way: &[Link], since: Stamp) -> Result<Option<String>, T::Error> {
+    let Some(Link {
+        lookup,
+        entry: Some(entry),
+        ..
+    }) = way.iter().find(|link| link.since == since)
+    else {
+        return Ok(None);
+    };
+    let is_undeleted =
+        entry.is_directory() && source_of(tables, lookup.directory, &lookup.name, entry, since)?.is_none();
+    Ok(is_undeleted.then(|| entry.attributes.author.clone()))
 }
 
 /// Returns the name from which a rename brought `entry` at `since`, if the caller may read that name.

@@ -102,9 +102,10 @@ fn s3_actions_bind_the_other_doors_in_their_bucket() {
                 .into(),
         ),
     });
+    let folders = ["/a/b", "/a/s3", "/a/s3/drop"].map(mkdir);
     let files = ["/b/d/f", "/a/b/f", "/a/s3/drop/f"].map(touch);
     let grants = ["/", "/a/s3/drop"].map(|path| grant("anna", path, Right::Write));
-    for op in files.into_iter().chain(grants).chain([limit]) {
+    for op in folders.into_iter().chain(files).chain(grants).chain([limit]) {
         apply_op(&mut storage, op).unwrap();
     }
     let anna = subject("anna");

@@ -224,6 +224,7 @@ fn only_an_erasure_takes_a_version_out_of_a_snapshot() {
     rig.all([then, later].map(|stored| delete_version("k", &version_id(stored.0), false)));
     assert_eq!(rig.versions("k"), []);
     rig.all([remove("/b", false)]);
+    assert_eq!(rig.size_at("/b/k", later), Ok(1));
     rig.expire_all();
     assert_eq!(rig.size_at("/b/k", then), Ok(4));
     assert_eq!(rig.erase(&["/b/k"]), NOTHING);

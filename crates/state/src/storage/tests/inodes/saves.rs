@@ -79,7 +79,9 @@ fn quick_saves_empty_saves_and_short_lived_files_are_kept() {
 #[test]
 fn in_an_open_file_a_pause_keeps_the_version_and_with_an_fsync_it_ends_the_save() {
     for (pause_ms, is_synced, next, versions, saves) in [
-        (900, true, Some("333"), 0, 0),
+        (900, false, Some("333"), 0, 0),
+        (90, true, Some("333"), 0, 0),
+        (110, true, Some("333"), 1, 0),
         (1100, true, Some("333"), 1, 1),
         (1100, false, Some("333"), 1, 0),
         (1100, false, None, 1, 1),
@@ -98,6 +100,19 @@ fn in_an_open_file_a_pause_keeps_the_version_and_with_an_fsync_it_ends_the_save(
             "{pause_ms} ms, synced: {is_synced}, {next:?}"
         );
     }
+}
+
+#[test]
+fn a_database_that_never_pauses_keeps_one_state_a_second() {
+    let mut rig = of_format(WITH_EVERY_SAVE);
+    let session = rig.open_session();
+    rig.step(session, touch("/db")).unwrap();
+    let file = rig.handle("/db");
+    for _ in 0..70 {
+        rig.step(session, write(&file, Some("1"), true, false)).unwrap();
+        rig.now += 50;
+    }
+    assert_eq!((rig.past_of("db"), rig.saves_of("db").len()), (3, 0));
 }
 
 #[test]
