@@ -91,7 +91,7 @@ def print_cpu_times(work: Path, other: Path, rounds: int) -> None:
     write_tree(tree, 20_000)
     run("tar", "-cf", work / "tree.tar", "-C", work, "tree")
     repository = shutil.copytree(tree, work / "repository")
-    git: list[Word] = ["git", "-C", repository, "-c", "user.name=bench", "-c", "user.email=bench@example.com"]
+    git: list[Word] = ["git", "-C", repository, "-c", "maintenance.auto=false", "-c", "user.name=bench", "-c", "user.email=bench@example.com"]
     for arguments in (["init"], ["add", "."], ["commit", "-m", "all"], ["gc"]):
         run(*git, *arguments)
 

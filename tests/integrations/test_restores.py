@@ -330,6 +330,12 @@ class Restores(unittest.TestCase):
             site.minfs("restore", f"/data/{key[:4]}")
             self.assertEqual(site.s3.get_object(Bucket="data", Key=key)["Body"].read(), b"x")
         # As `mc rb --force` does.
+        for body in (b"old", b"current"):
+            site.s3.put_object(Bucket="data", Key="flat/a", Body=body)
+        for version in site.s3.list_object_versions(Bucket="data", Prefix="flat/")["Versions"]:
+            site.s3.delete_object(Bucket="data", Key="flat/a", VersionId=version["VersionId"])
+        site.minfs("restore", "/data/flat")
+        self.assertEqual(site.minfs("cat", "/data/flat/a"), b"current")
         site.s3.create_bucket(Bucket="plain")
         site.put("/plain/saved", "good")
         site.put("/plain/saved", "bad")

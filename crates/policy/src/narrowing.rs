@@ -5,9 +5,8 @@
 
 use serde_json::Value;
 
-use super::access::{Access, AccessDocument, Block, Ownership};
+use super::access::{AccessDocument, Block, Ownership};
 use super::acl::Grantee;
-use super::actions::Action;
 use super::document::list_of;
 use super::quirks::Quirk;
 
@@ -56,19 +55,44 @@ pub fn without_acls(stored: &[u8]) -> Option<Vec<u8>> {
     Some(document.bytes())
 }
 
-/// Returns the stored settings without the `Allow` statements of a policy that depends on the tags of objects. Returns
-/// `None` if the policy does not depend on them, or allows nothing.
+/// Returns the stored settings with a policy that does not depend on the tags of objects: each condition on a tag counts
+/// as false in an `Allow`, and as true in a `Deny`. Returns `None` if the policy has no such condition.
 pub fn without_access_by_tags(stored: &[u8]) -> Option<Vec<u8>> {
-    let access = Access::of(stored);
-    if !Action::ALL
-        .iter()
-        .any(|(action, ..)| access.looks_at_tags(*action))
-    {
+    let mut document = AccessDocument::of(stored)?;
+    let mut policy = serde_json::from_str::<Value>(document.policy.as_deref()?).ok()?;
+    let old = list_of(policy.get("Statement")?);
+    let mut kept = Vec::new();
+    for statement in old {
+        let without = without_tag_conditions(statement);
+        if without == *statement || statement["Effect"] == "Deny" {
+            kept.push(without);
+        }
+    }
+    if kept == old {
         return None;
     }
-    let mut narrowed = access.stored.clone();
-    narrowed.policy = narrowed_policy(narrowed.policy.as_deref(), None);
-    (narrowed != access.stored).then(|| narrowed.bytes())
+    let is_empty = kept.is_empty();
+    policy["Statement"] = kept.into();
+    document.policy = (!is_empty).then(|| policy.to_string());
+    Some(document.bytes())
+}
+
+fn without_tag_conditions(statement: &Value) -> Value {
+    let is_tag = |key: &str| key.to_ascii_lowercase().starts_with("s3:existingobjecttag/");
+    let mut statement = statement.clone();
+    if let Some(operators) = statement.get_mut("Condition").and_then(Value::as_object_mut) {
+        operators.retain(|_, keys| {
+            let Some(keys) = keys
+                .as_object_mut()
+                .filter(|keys| keys.keys().any(|key| is_tag(key)))
+            else {
+                return true;
+            };
+            keys.retain(|key, _| !is_tag(key));
+            !keys.is_empty()
+        });
+    }
+    statement
 }
 
 fn with_block(mut document: AccessDocument, block: Block) -> Vec<u8> {

@@ -343,3 +343,27 @@ fn narrowed_settings_have_the_grants_of_both_times_and_the_denials_of_either() {
     assert_eq!(crate::narrowing::narrowed_access(&older, &older), None);
     assert_eq!(crate::narrowing::narrowed_access(&[], &older), None);
 }
+
+#[test]
+fn without_tags_an_allow_goes_and_a_deny_always_applies() {
+    let with = |statements: &[Value]| {
+        let stored = AccessDocument {
+            policy: Some(text_of(statements)),
+            ..AccessDocument::default()
+        };
+        stored.bytes()
+    };
+    let tag = json!({"StringEquals": {"s3:ExistingObjectTag/class": "a"}});
+    let older = with(&[
+        json!({"Condition": tag}),
+        json!({"Effect": "Deny", "Condition": tag}),
+        json!({}),
+    ]);
+    let narrowed = with(&[json!({"Effect": "Deny", "Condition": {}}), json!({})]);
+    assert_eq!(
+        crate::narrowing::without_access_by_tags(&older).as_ref(),
+        Some(&narrowed)
+    );
+    assert!(!Access::of(&narrowed).is_unreadable);
+    assert_eq!(crate::narrowing::without_access_by_tags(&narrowed), None);
+}

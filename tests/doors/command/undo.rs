@@ -417,23 +417,41 @@ async fn a_version_outlasts_the_erasure_of_a_former_parent_without_a_path() {
 }
 
 #[tokio::test]
-async fn the_reversal_names_who_has_undeleted_a_folder() {
+async fn the_reversal_spares_the_author_of_an_undeleted_folder() {
+    for path in ["/d", "/d/sub"] {
+        let scene = TestEnv::unused();
+        scene.run(&["mkdir -p /d/sub"]).await;
+        let anna = scene.client_of("anna").await;
+        anna.create("/d/sub/f", Kind::File).await.unwrap();
+        scene.run(&["snapshot create then"]).await;
+        scene
+            .client_of("bert")
+            .await
+            .delete("/d/sub", true)
+            .await
+            .unwrap();
+        let restored = scene.restored(&["--at", "then", "--by", "bert", path]).await;
+        anna.create("/d/sub/later", Kind::File).await.unwrap();
+        scene.run_printed(&restored["reverse"]).await;
+        let names = anna.list("/d/sub").await.unwrap().into_iter().map(|it| it.name);
+        assert_eq!(Vec::from_iter(names), ["later"], "{restored}");
+    }
+}
+
+#[tokio::test]
+async fn half_a_transaction_is_not_restored_by_default() {
     let scene = TestEnv::unused();
-    scene.run(&["mkdir -p /d/sub"]).await;
-    let anna = scene.client_of("anna").await;
-    anna.create("/d/sub/f", Kind::File).await.unwrap();
-    scene.run(&["snapshot create then"]).await;
-    scene
-        .client_of("bert")
-        .await
-        .delete("/d/sub", true)
-        .await
-        .unwrap();
-    let restored = scene.restored(&["--at", "then", "--by", "bert", "/d"]).await;
-    anna.create("/d/later", Kind::File).await.unwrap();
-    scene.run_printed(&restored["reverse"]).await;
-    let names = anna.list("/d").await.unwrap().into_iter().map(|it| it.name);
-    assert_eq!(Vec::from_iter(names), ["later"], "{restored}");
+    let commit = ["put /db-journal pages", "put /db second", "rm /db-journal"];
+    scene.run(&[&["put /db first"][..], &commit].concat()).await;
+    scene.restored(&["--dry-run", "/db"]).await;
+    let crash = [
+        "put /db-journal pages",
+        "put /db half",
+        "put /db second",
+        "rm /db-journal",
+    ];
+    scene.run(&crash).await;
+    assert_eq!(scene.minfs(&["restore", "/db"]).await.0, Exit::Mistake);
 }
 
 #[tokio::test]

@@ -17,6 +17,9 @@ use crate::{Client, Error, Moment, Node, Result};
 /// A pause of this many milliseconds ends a burst of changes.
 pub const PAUSE_MS: i64 = 2000;
 
+/// An older S3 version that becomes current, and is deleted within this many milliseconds, was not meant to be current.
+const PASSING_MS: i64 = 60_000;
+
 /// The number of directories that are read at once.
 const JOBS: usize = 16;
 
@@ -200,6 +203,32 @@ impl Changes {
         }
         stays.sort_by(|a, b| (&a.path, a.since).cmp(&(&b.path, b.since)));
         Ok(Changes { stays, from, hidden })
+    }
+
+    /// Leaves out each older S3 version that was current only between two deletions, as when a tool removes a bucket version
+    /// by version. Nobody has written it then.
+    pub(super) fn without_passing_versions(mut self) -> Changes {
+        let mut passing = HashSet::new();
+        for stays in self.paths() {
+            for (index, stay) in stays.iter().enumerate() {
+                let goes_on = |before: &Stay| (before.until(), before.stored) == (stay.since, stay.stored);
+                let has_returned = !stay.is_folder
+                    && stay.since > self.from
+                    && stay.version == stay.since
+                    && stay.stored < stay.since
+                    && !stays[..index].last().is_some_and(goes_on);
+                let ms = |stamp| Moment::of_change(stamp).unix_ms();
+                if has_returned
+                    && let Some((until, Change::Deleted, _)) = stay.end
+                    && ms(until) - ms(stay.since) < PASSING_MS
+                {
+                    passing.insert(stay.since);
+                }
+            }
+        }
+        // The folders that were made for such a version begin at the same stamp.
+        self.stays.retain(|stay| !passing.contains(&stay.since));
+        self
     }
 
     /// Returns the stays of each path.

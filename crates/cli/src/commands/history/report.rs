@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::shared::arguments::pattern::WILDCARDS;
 use crate::shared::failure::{Exit, Failure};
 use crate::shared::remote::batch::Problem;
-use crate::shared::terminal::output::{Output, Style, counted, print_error, printable};
+use crate::shared::terminal::output::{Output, Style, counted, parent_of, print_error, printable};
 
 /// The permission bits that let the group and the others enter a directory.
 const SEARCH_BITS: u32 = 0o011;
@@ -371,31 +371,35 @@ impl Report<'_> {
         if self.seen.is_dry_run || created + replaced + deleted == 0 {
             return None;
         }
-        if self.prepared.now.is_some() {
-            let at = style.moment(self.before.filter(|at| *at != Moment::PRESENT)?);
-            if self.by.is_some() {
-                // The others go on working, so the reversal must spare them, too.
-                let restorer = self.restorer.as_ref()?;
-                return Some(command(&[
-                    "restore",
-                    "--at",
-                    &at,
-                    "--by",
-                    restorer,
-                    &self.seen.to,
-                ]));
-            }
+        let before = || Some(style.moment(self.before.filter(|at| *at != Moment::PRESENT)?));
+        let top = self.seen.parents.first().unwrap_or(&self.seen.to);
+        if self.by.is_some() {
+            // The others go on working, so the reversal must spare them, too. Its path must have existed before.
+            let path = match self.prepared.now {
+                Some(_) => top,
+                None => parent_of(top),
+            };
             return Some(command(&[
                 "restore",
                 "--at",
-                &at,
+                &before()?,
+                "--by",
+                self.restorer.as_ref()?,
+                path,
+            ]));
+        }
+        if self.prepared.now.is_some() {
+            return Some(command(&[
+                "restore",
+                "--at",
+                &before()?,
                 "--in-place",
                 "--delete",
                 &self.seen.to,
             ]));
         }
         let mut literal = String::new();
-        for letter in self.seen.parents.first().unwrap_or(&self.seen.to).chars() {
+        for letter in top.chars() {
             literal.extend((letter == '\\' || WILDCARDS.contains(&letter)).then_some('\\'));
             literal.push(letter);
         }

@@ -114,6 +114,28 @@ async fn database_log(client: &Client, prepared: &Prepared, to: &str) -> Option<
     None
 }
 
+/// Returns the path of the rollback journal that SQLite still needed while the chosen version of a database was current.
+/// That version has half a transaction.
+async fn unfinished_journal(client: &Client, prepared: &Prepared) -> Option<String> {
+    let path = format!("{}-journal", prepared.from.path);
+    let journal_at = async |at: Moment| {
+        let found = client
+            .at(at)
+            .on_stand_in(|_, _| ())
+            .find(path.as_str())
+            .await
+            .ok()?;
+        found.filter(|node| node.size > 0 && at.stand_in(node).is_none())
+    };
+    let written = prepared.then.version;
+    let last = journal_at(prepared.at).await?;
+    // A commit empties, overwrites or deletes the journal. A journal that still exists is of the first two kinds.
+    let is_unfinished = last.version < written
+        || journal_at(Moment::of_change(written)).await?.inode == last.inode
+            && client.find(path.as_str()).await.ok()?.is_none();
+    is_unfinished.then_some(path)
+}
+
 /// Prints the latest bursts of changes below the existing directory at `path`, each with the command that takes it back.
 async fn offer_bursts(client: &Client, out: &Output, path: &str) {
     let Ok(Ok(changes)) = tokio::time::timeout(SEARCH, Changes::read(client, path, None)).await else {
@@ -141,18 +163,23 @@ impl Restore {
         let to = clean(self.to.as_ref().unwrap_or(&self.path))?;
         let prepared = self.prepare(client, out, &path, &to).await?;
         let database_log = database_log(client, &prepared, &to).await;
-        if let Some(log) = &database_log
-            && prepared.now.is_some()
+        if prepared.now.is_some()
             && !self.at.is_given()
+            && let Some(log) = match &database_log {
+                Some(log) => Some(log.clone()),
+                None => unfinished_journal(client, &prepared).await,
+            }
         {
             return Err(Error::FailedPrecondition(format!(
-                "{to} is a database whose last commits were in {log}, so an earlier version of it alone would lack them: close the database, and restore its folder to a moment that `minfs log` lists"
+                "{to} is a database whose earlier version is not complete without {log}: close the database, and restore its folder to a moment that `minfs log` lists"
             ))
             .into());
         }
         let mut before = None;
         if prepared.now.as_ref().is_some_and(is_folder) && !self.dry_run {
             before = Some(client.present_moment(&to).await?);
+        } else if prepared.now.is_none() && self.by.is_some() {
+            before = client.present_moment(&to).await.ok();
         }
         let mut seen = Seen::new(&root, &to, path != to, self.dry_run);
         let summary = self.walk(client, &prepared, &mut seen).await?;

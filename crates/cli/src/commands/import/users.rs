@@ -152,12 +152,14 @@ impl<'a> UsersFile<'a> {
                 }
             }
             let is_holder = |user: &User| holder_of(&user.keys[0].id, users, present) == Some(holder);
-            // She may have made other keys meanwhile.
             if ended.len() > known && !users.iter().any(is_holder) {
                 self.notes.push(format!(
-                    "the users file revokes all grants of {name}, who has no key at MinIO"
+                    "the users file revokes all grants and keys of {name}, who has no key at MinIO"
                 ));
                 self.text += &format!("  {}:\n    prune_grants: true\n", json!(name));
+                // She may have made other keys meanwhile, and a bucket policy may name her.
+                ended.truncate(known);
+                ended.extend(holder.keys.iter().map(|key| &key.id));
             }
         }
         if !ended.is_empty() {

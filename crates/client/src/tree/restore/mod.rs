@@ -11,7 +11,7 @@ mod plans;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, TryFutureExt};
 use minfs_proto::v1::{Restored, Version};
 
 pub use self::by_user::Spared;
@@ -293,6 +293,7 @@ impl Prepared {
         }
         let is_emptied = !has_files(&self.client.at(self.at), self.from.clone()).await?;
         let changes = Changes::below(&self.client, &self.restore.path, &timeline, 0);
+        let changes = changes.map_ok(Changes::without_passing_versions);
         if !is_emptied {
             if let Ok(Ok(changes)) = tokio::time::timeout(SEARCH, changes).await
                 && let Some(refill) = refill(&changes)
