@@ -181,6 +181,7 @@ fn write_garbage(txn: &mut StateTxn<'_>, state: &mut State, since_ms: i64) -> Re
             run,
             reason,
             since_ms,
+            was_inline: false,
         })?;
     }
     Ok(())

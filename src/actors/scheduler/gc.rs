@@ -202,7 +202,8 @@ impl SchedulerActor {
         self.gc.running = Some(running);
         let early = std::mem::take(&mut self.gc.begin_early);
         let settings = GcSettings {
-            report_margin: self.settings.heartbeat_timeout + self.settings.late_writes,
+            report_margin: self.settings.heartbeat_timeout,
+            late_writes: self.settings.late_writes,
             orphan_grace: self.settings.orphan_grace,
             mass_delete_share: self.settings.mass_delete_share,
             epoch_from: BlockId(0),

@@ -233,6 +233,8 @@ pub const WITH_SOFT_STATS: u32 = 18;
 /// No save is dropped when it is replaced or deleted. The leader thins out the history later. In a file that stays open,
 /// a pause of one second keeps the version before it.
 pub const WITH_EVERY_SAVE: u32 = 18;
+/// A garbage record says whether its block was inline content.
+pub const WITH_INLINE_GARBAGE: u32 = 18;
 /// When space is short, the leader can free the content of single history entries.
 pub const WITH_SHED_CONTENT: u32 = 18;
 /// A single entry can be erased from the history or from a deleted directory. Nothing but an erasure takes content out

@@ -109,6 +109,8 @@ struct GarbageRecord {
     reason: u32,
     #[prost(int64, tag = "3")]
     since_ms: i64,
+    #[prost(bool, tag = "4")]
+    was_inline: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -422,6 +424,7 @@ pub fn encode_garbage(garbage: &Garbage) -> Vec<u8> {
         run,
         reason,
         since_ms: garbage.since_ms,
+        was_inline: garbage.was_inline,
     })
 }
 
@@ -438,6 +441,7 @@ pub fn decode_garbage(bytes: &[u8]) -> Result<Garbage, StorageError> {
         run: run("garbage", record.run)?,
         reason,
         since_ms: record.since_ms,
+        was_inline: record.was_inline,
     })
 }
 

@@ -39,6 +39,7 @@ const FSCK: FsckSettings = FsckSettings {
 
 const GC: GcSettings = GcSettings {
     report_margin: Duration::ZERO,
+    late_writes: Duration::ZERO,
     orphan_grace: Duration::ZERO,
     mass_delete_share: 1.0,
     epoch_from: BlockId(0),

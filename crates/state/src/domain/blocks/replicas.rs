@@ -11,6 +11,7 @@ use minfs_proto::ids::{BlockId, ServerId};
 
 use super::checksums;
 use crate::domain::command::{Applied, Orphan, Outcome, Refusal};
+use crate::domain::formats::WITH_INLINE_GARBAGE;
 use crate::domain::state::{BlockRun, Entry, EntryKind, Garbage, GarbageReason, Storage};
 use crate::domain::tables::{ReadTables, Tables};
 use crate::domain::tree::quotas::release;
@@ -148,11 +149,13 @@ pub(crate) fn discard_run<T: Tables>(
     if let Some(used) = tables.run(first)? {
         release(tables, &used)?;
         tables.remove_run(first)?;
+        let was_inline = tables.counters()?.format >= WITH_INLINE_GARBAGE && tables.content(first)?.is_some();
         tables.remove_content(first)?;
         tables.put_garbage(&Garbage {
             run: used.run,
             reason,
             since_ms: now,
+            was_inline,
         })?;
     }
     Ok(())
@@ -203,6 +206,7 @@ pub(crate) fn discard_orphans<T: Tables>(
             },
             reason: GarbageReason::Orphaned,
             since_ms: now,
+            was_inline: false,
         })?;
         discarded += 1;
     }

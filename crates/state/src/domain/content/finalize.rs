@@ -574,6 +574,7 @@ pub(crate) fn close_run<T: Tables>(
             run: rest,
             reason: GarbageReason::Truncated,
             since_ms: now,
+            was_inline: false,
         })?;
     }
     used.write = WriteState::Written {

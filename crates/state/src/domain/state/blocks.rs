@@ -167,6 +167,8 @@ pub struct Garbage {
     pub reason: GarbageReason,
     /// When the blocks became garbage, Unix milliseconds by the leader's clock.
     pub since_ms: i64,
+    /// Whether the block is known to have been inline content. No client has a ticket to write such a block.
+    pub was_inline: bool,
 }
 
 /// Why blocks became garbage.

@@ -82,6 +82,7 @@ fn every_change_of_a_table_changes_the_hash_and_undoing_it_restores_the_hash() {
         run: run.clone(),
         reason: GarbageReason::Expired,
         since_ms: 1,
+        was_inline: false,
     };
     let request = RequestRecord {
         sequence: 7,

@@ -499,6 +499,7 @@ fn garbage(storage: &Storage) -> Vec<(u64, u64, GarbageReason, i64)> {
             run,
             reason,
             since_ms,
+            ..
         } = garbage;
         (run.first.0, run.count, reason, since_ms)
     };

@@ -53,9 +53,11 @@ const MAX_TRACKED: usize = 1_000_000;
 #[derive(Clone, Copy, Debug)]
 pub struct GcSettings {
     /// How long after blocks became garbage a report must arrive to prove that a DataServer has none of them. By then,
-    /// transfers that were in progress have finished and all write tickets have expired. So a late client cannot create
-    /// orphans.
+    /// transfers that were in progress have finished.
     pub report_margin: Duration,
+    /// How much longer it takes until all write tickets have expired, so that a late client cannot create orphans. This does
+    /// not apply to inline content, of which a busy database discards a million blocks in that time.
+    pub late_writes: Duration,
     /// How long a block must be an orphan before it becomes garbage.
     pub orphan_grace: Duration,
     /// If more than this fraction of a DataServer's blocks are orphans, they are deleted only with an operator's
@@ -311,7 +313,7 @@ impl<'c> Gc<'c> {
     fn check_garbage(&mut self, part: &GarbagePart, start: u64, end: u64) {
         let run = &part.garbage.run;
         self.plan.counts.garbage_blocks += end - start;
-        let since_ms = part.garbage.since_ms;
+        let garbage = &part.garbage;
         if start == run.first.0 {
             self.plan.counts.garbage_runs += 1;
             // A short block run has replicas only on the first DataServers of its list.
@@ -320,11 +322,11 @@ impl<'c> Gc<'c> {
             let placed = &run.servers[..used];
             self.record = Some(PartialRecord {
                 first: run.first,
-                in_use: !placed.iter().all(|server| self.has_reported(*server, since_ms)),
+                in_use: !placed.iter().all(|server| self.has_reported(*server, garbage)),
             });
         }
         let moved = part.moved.iter().flat_map(|(_, servers)| servers);
-        let mut in_use = !moved.copied().all(|server| self.has_reported(server, since_ms));
+        let mut in_use = !moved.copied().all(|server| self.has_reported(server, garbage));
         while let Some(held @ Held { block, .. }) = self.sweep.next_below(BlockId(end)) {
             in_use = true;
             if may_be_a_lost_file(&part.garbage, self.settings.epoch_from) {
@@ -360,13 +362,16 @@ impl<'c> Gc<'c> {
         }
     }
 
-    /// Whether a DataServer that may hold garbage has reported its blocks since `since_ms`, when they became garbage.
+    /// Whether a DataServer that may hold `garbage` has reported its blocks since they became garbage.
     /// After [`MAX_WAIT`], a DataServer that does not report counts as if it had.
-    fn has_reported(&self, server: ServerId, since_ms: i64) -> bool {
+    fn has_reported(&self, server: ServerId, garbage: &Garbage) -> bool {
+        let since_ms = garbage.since_ms;
+        let mut margin = self.settings.report_margin;
+        if !garbage.was_inline {
+            margin += self.settings.late_writes;
+        }
         match self.replica_map.server(server) {
-            Some(reported) if reported.alive => {
-                reported.reported_after(since_ms.saturating_add(ms(self.settings.report_margin)))
-            }
+            Some(reported) if reported.alive => reported.reported_after(since_ms.saturating_add(ms(margin))),
             None if server == ServerId::NONE => true,
             Some(_) | None => self.now.unix_ms.saturating_sub(since_ms) > ms(MAX_WAIT),
         }

@@ -39,6 +39,7 @@ fn enum_numbers_do_not_change() {
             run: run(),
             reason,
             since_ms: 0,
+            was_inline: false,
         };
         assert_eq!(
             codec::encode_garbage(&garbage).last(),
@@ -418,6 +419,7 @@ fn the_encoding_of_runs_and_garbage_does_not_change() {
         run: run(),
         reason: GarbageReason::Truncated,
         since_ms: 150,
+        was_inline: false,
     };
     // 1 run, 2 reason, 3 since_ms
     let golden = joined(&[&run_bytes(0x0a), b"\x10\x03", b"\x18\x96\x01"]);

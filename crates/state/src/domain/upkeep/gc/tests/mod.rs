@@ -9,6 +9,7 @@ mod random;
 
 const SETTINGS: GcSettings = GcSettings {
     report_margin: Duration::from_secs(15),
+    late_writes: Duration::ZERO,
     orphan_grace: Duration::from_hours(2),
     epoch_from: BlockId(0),
     mass_delete_share: 0.2,
@@ -50,6 +51,7 @@ fn garbage(run: BlockRun, since_ms: i64, moved: &[(u64, &[u32])]) -> Named {
         run,
         reason: GarbageReason::Expired,
         since_ms,
+        was_inline: false,
     };
     let moved = moved
         .iter()
@@ -221,6 +223,18 @@ fn a_garbage_record_is_released_when_all_data_servers_that_may_hold_it_have_repo
     let moved: &[(u64, &[u32])] = &[(6, &[2, 4])];
     let plan = Leader::new().pass(now(), &servers, vec![garbage(entry(), LONG_AGO, moved)]);
     assert_eq!(plan.releases, []);
+}
+
+#[test]
+fn the_garbage_of_inline_content_does_not_wait_for_tickets_to_expire() {
+    for was_inline in [false, true] {
+        let mut leader = Leader::new();
+        leader.settings.late_writes = Duration::from_hours(1);
+        let mut named = garbage(run(5, 1, 1, &[1]), LONG_AGO, &[]);
+        named.garbage.as_mut().unwrap().garbage.was_inline = was_inline;
+        let plan = leader.pass(now(), &[holds(1, &[], &[])], vec![named]);
+        assert_eq!(plan.releases.len(), usize::from(was_inline));
+    }
 }
 
 #[test]
@@ -430,6 +444,7 @@ fn between_passes_abandoned_blocks_are_due_with_those_of_the_last_pass() {
                 run,
                 reason,
                 since_ms,
+                was_inline: false,
             });
         }
         due.finish()
