@@ -4,7 +4,8 @@
 #   scripts/bench-history.sh [--beside DIR] [--rounds N] [--minutes N]
 #
 # It measures the programs of `cargo build --release`, or those in MINFS_BIN_DIR. With --beside, it compares their CPU time with
-# that of the programs in DIR, in N rounds [5]. It watches the metadata of a busy database for N minutes [5]. All data is in TMPDIR.
+# that of the programs in DIR, in N rounds [5]. It watches the metadata of a busy database for N minutes [40], after 20 minutes
+# of warm-up; 0 skips that. All data is in TMPDIR.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 

@@ -16,6 +16,8 @@ from pathlib import Path
 
 PROGRAMS = Path(os.environ["MINFS_BIN_DIR"])
 COMMITS_PER_SECOND = 170
+# In this time the database gets the 1,000 versions that a name may have, with their content in the cache of inline content.
+WARM_UP_MINUTES = 20
 
 Word = str | Path
 
@@ -122,16 +124,15 @@ def print_cpu_times(work: Path, other: Path, rounds: int) -> None:
 
 
 def print_metadata(minutes: int) -> None:
-    """The first two minutes fill the 1,000 versions that each name may have, and the requests that the servers remember."""
     sizes = []
     commits = 0
     begun = time.monotonic()
     with server(PROGRAMS) as it:
-        for _ in range(2 + minutes):
+        for _ in range(WARM_UP_MINUTES + minutes):
             commits += commit(it.mount / "db", 60 * COMMITS_PER_SECOND, 1 / COMMITS_PER_SECOND, seconds=60)
             sizes.append(it.metadata_bytes() / 1e6)
     rate = commits / (time.monotonic() - begun)
-    hourly = (sizes[-1] - sizes[1]) * 60 / minutes
+    hourly = (sizes[-1] - sizes[WARM_UP_MINUTES - 1]) * 60 / minutes
     each = ", ".join(f"{size:.1f}" for size in sizes)
     print(f"\nSQLite at {rate:.0f} commits a second adds {hourly:.1f} MB of metadata an hour (MB after each minute: {each}).")
 
@@ -169,7 +170,7 @@ def main() -> None:
     parser = argparse.ArgumentParser()
     parser.add_argument("--beside", type=Path)
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--minutes", type=int, default=5)
+    parser.add_argument("--minutes", type=int, default=40)
     arguments = parser.parse_args()
     for name in [name for name in os.environ if name.startswith("MINFS_")]:
         del os.environ[name]
