@@ -101,6 +101,11 @@ def all_parts(full: bool) -> dict[str, Part]:
             tools="fuse network",
             root=True,
         ),
+        "copiers": Part(
+            "drains, rebalancing, erasure coding, the scrub and restores, with wrong replicas and links that flip bits",
+            ignored(cluster, "integrity::copiers::"),
+            tools="fuse s3",
+        ),
         "disk-states": Part(
             "each state of a disk, crossed with a start, serving and each command, with and without coding and encryption",
             ignored(cluster, "hardware::all_states_of_disks"),

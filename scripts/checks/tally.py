@@ -130,8 +130,9 @@ class Tally:
         # A long log is often cut to its end, so the causes are repeated there.
         for test, output in self.outputs.items():
             panic = next((number for number, line in enumerate(output) if " panicked at " in line), max(len(output) - 6, 0))
-            # A Python suite states its cause last.
-            cause = output[panic : panic + 6] + output[panic + 6 :][-40:]
+            # A Python suite states its cause last. That of a mount does so before the panic, and before the logs of its mounts.
+            failure = next((number for number, line in enumerate(output[:panic]) if line.startswith(("FAIL: ", "ERROR: "))), panic)
+            cause = output[panic : panic + 6] + output[panic + 6 :][-40:] + output[failure:panic][:30]
             print(f"{test} has printed:", *(f"    {line[:300]}" for line in cause), sep="\n")
         for step in self.failed_steps.read().splitlines():
             print(f"FAILED step: {step}")

@@ -47,6 +47,9 @@ def changes(site, *arguments):
 
 
 class Apply(unittest.TestCase):
+    def setUp(self):
+        servers.end_with(self)
+
     def test_a_lifecycle_date_is_the_same_instant_in_every_form(self):
         site = sites.Server()
         dates = ["2028-03-04", "2028-03-04 00:00:00Z", "2028-03-04T00:00:00+0000", "2028-03-03T19:00:00-05:00"]
@@ -194,7 +197,6 @@ class Apply(unittest.TestCase):
 
     def test_a_key_with_the_id_of_the_servers_own_is_a_problem(self):
         site = sites.Server("--apply", file(FILE.replace("ANNA1", servers.KEY[0])))
-        self.addCleanup(site.kill)
         servers.until("it is shown", lambda: b"of anna does not work" in site.attempt("cluster").stdout)
 
     def test_values_stay_as_they_were_typed(self):
@@ -289,7 +291,6 @@ class Apply(unittest.TestCase):
 
     def test_a_gateway_stores_the_keys_again_after_a_new_secrets_key(self):
         cluster, path = servers.Cluster(), file()
-        self.addCleanup(lambda: [cluster.kill(name) for name in list(cluster.running)])
         sites.Gateway(cluster, "--apply", path).kill()
         for name in ["m1", "m2", "m3"]:
             cluster.kill(name)
@@ -298,5 +299,4 @@ class Apply(unittest.TestCase):
             place.write_bytes(secret)
         cluster.wait_until_whole()
         gateway = sites.Gateway(cluster, "--apply", path)
-        self.addCleanup(gateway.kill)
         gateway.client("s3", ("ANNA1", SECRET)).put_object(Bucket="photos", Key="a")

@@ -153,12 +153,14 @@ class LikeMinio(unittest.TestCase):
         self.assertEqual(list(servers.read_tree(data)), [".minio.sys"])
         # Release 0.6.0 has made sites in such directories.
         site = Server()
+        self.addCleanup(site.kill)
         site.kill()
         (site.data / ".minio.sys").mkdir()
         site.start()
 
     def test_lifecycle_rules_keep_the_newest_versions_or_expire_all(self):
         site = Server()
+        self.addCleanup(site.kill)
         site.minfs("apply", saved({"buckets": {"rules": {"versioning": True}}}))
         for key in ["all", "all-young", "newest"] * 4:
             site.s3.put_object(Bucket="rules", Key=key, Body=key)

@@ -50,6 +50,7 @@ class Moves(unittest.TestCase):
             self.assertEqual(self.s3.head_object(Bucket="vault", Key=key)["ObjectLockMode"], "COMPLIANCE", key)
 
     def test_a_locked_version_keeps_its_replicas(self):
+        servers.end_with(self)
         site = servers.Cluster()
         s3 = sites.Gateway(site).client("s3", site.key)
         s3.create_bucket(Bucket="vault", ObjectLockEnabledForBucket=True)

@@ -181,6 +181,7 @@ class Vendors(unittest.TestCase):
 
     def test_a_file_from_a_mount_of_another_minfs_comes_across(self):
         source = Server(MINFS_BUCKETS="mounted")
+        self.addCleanup(source.kill)
         (mount(self, source) / "mounted/file").write_bytes(b"x" * 100_000)
         self.name, self.source = "mounted", types.SimpleNamespace(url=source.endpoint)
         self.imported()

@@ -2,6 +2,7 @@
 
 import errno
 import fcntl
+import itertools
 import json
 import mmap
 import os
@@ -15,7 +16,7 @@ import time
 from errno import E2BIG, EAGAIN, EDQUOT, EEXIST, EISDIR, ENAMETOOLONG, ENODATA, ENOENT, ENOSPC, ENOTDIR, ENOTEMPTY, EROFS, ESTALE
 
 import programs
-from harness import KIB, MIB, ask, check, ended, local, main, minfs, opened, python, refused, remote, run, together, until
+from harness import KIB, MIB, check, cost, ended, local, main, minfs, opened, python, refused, remote, run, together, until
 from harness import EVENTUALLY, EXCHANGE, NOREPLACE, copy_file_range, rename, s3, sync, warm, write_durably
 
 
@@ -320,19 +321,22 @@ for _ in range(10):
 def a_small_fsync_is_one_log_entry(a, b):
     expected = bytearray(content(9 * MIB))
     write_durably(a / "f", expected)
-    entries = []
+    numbers = itertools.count()
+
+    def write_and_sync():
+        n = next(numbers)
+        at, page = n % 12 * 701 * KIB, content(4 * KIB, n)
+        os.pwrite(file, page, at)
+        os.fsync(file)
+        expected[at : at + len(page)] = page
+
     with opened(a / "f") as file:
         # Without a lease, an fsync also asks whether the file still has its name.
         warm(lambda: os.fstat(file))
-        for n in range(12):
-            at, page = n * 701 * KIB, content(4 * KIB, n)
-            before = ask("log-index")
-            os.pwrite(file, page, at)
-            os.fsync(file)
-            entries.append(ask("log-index") - before)
-            expected[at : at + len(page)] = page
-    # The servers add entries of their own, such as for the delivery of these bytes.
-    assert min(entries) == sorted(entries)[6] == 1, entries
+        changes = [cost("changes", write_and_sync) for _ in range(12)]
+        assert min(changes) == sorted(changes)[6] == 1, changes
+        # The servers add entries of their own, such as for the delivery of these bytes. A busy machine has more of them between two syncs.
+        until("that change is one entry", lambda: cost("log-index", write_and_sync) == 1)
     assert (b / "f").read_bytes() == expected
 
 

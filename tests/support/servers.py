@@ -25,11 +25,20 @@ KEY = ("demo", "the secret of demo")
 processes = []
 
 
-@atexit.register
-def end_all():
-    for process in processes:
+def end_from(first):
+    for process in processes[first:]:
         process.kill()
         process.wait()
+
+
+def end_with(case):
+    """What the test starts from now on ends with it. A dozen idle debug servers would take a core from the other suites."""
+    case.addCleanup(end_from, len(processes))
+
+
+@atexit.register
+def end_all():
+    end_from(0)
     shutil.rmtree(WORK, ignore_errors=True)
 
 

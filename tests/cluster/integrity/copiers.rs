@@ -232,9 +232,10 @@ async fn cells(copier: Copier, fault: Fault, former: Option<&Path>, table: &mut 
 }
 
 macro_rules! columns {
-    ($($name:ident: $copier:ident,)*) => {
+    ($($(#[$attribute:meta])* $name:ident: $copier:ident,)*) => {
         $(
             #[tokio::test(flavor = "multi_thread")]
+            $(#[$attribute])*
             async fn $name() {
                 let Some(_fuse) = MountPoints::new() else { return };
                 let _turn = shared_turn();
@@ -246,9 +247,14 @@ macro_rules! columns {
 
 columns! {
     a_repair_stores_nothing_wrong: Repair,
+    #[ignore = "long: takes most of a minute"]
     a_drain_stores_nothing_wrong: Drain,
+    #[ignore = "long: takes most of a minute"]
     rebalancing_stores_nothing_wrong: Rebalancing,
+    #[ignore = "long: takes most of a minute"]
     coding_stores_nothing_wrong: Coding,
+    #[ignore = "long: takes most of a minute"]
     the_scrub_replaces_wrong_replicas: Scrub,
+    #[ignore = "long: takes most of a minute"]
     a_restore_stores_nothing_wrong: Restore,
 }

@@ -93,17 +93,13 @@ impl Site {
                 let leader = cluster.leader().await;
                 return cluster.answers(leader).await.last_log_index.unwrap();
             }
-            // All that clients have asked of files, without renewals.
-            ["requests"] => {
-                let methods = [
-                    "Stat",
-                    "List",
-                    "Locate",
-                    "LocateEach",
-                    "Change",
-                    "ChangeInSession",
-                ]
-                .map(|it| format!("method=\"{it}\""));
+            // All that clients have asked of files, without renewals, or only their changes.
+            [kind @ ("requests" | "changes")] => {
+                let mut methods = vec!["Change", "ChangeInSession"];
+                if kind == "requests" {
+                    methods.extend(["Stat", "List", "Locate", "LocateEach"]);
+                }
+                let methods = Vec::from_iter(methods.iter().map(|it| format!("method=\"{it}\"")));
                 let metrics = AdminServiceClient::new(cluster.channel(0))
                     .get_metrics(GetMetricsRequest {})
                     .await
