@@ -278,7 +278,7 @@ class Apply(unittest.TestCase):
             self.assertIn(b"would keep its old policy", done.stderr)
 
     def test_gateways_of_a_secured_cluster_apply_it_at_the_same_time(self):
-        cluster, path = servers.cluster(), file()
+        cluster, path = servers.Cluster(), file()
         with concurrent.futures.ThreadPoolExecutor() as pool:
             gateways = list(pool.map(lambda _: sites.Gateway(cluster, "--apply", path), range(3)))
         self.assertEqual(changes(cluster, path), [])
