@@ -127,6 +127,20 @@ impl Stay {
         self.end.as_ref().map_or(u64::MAX, |(until, ..)| *until)
     }
 
+    /// Returns whether this is an older S3 version that was current only between two deletions, as when a tool removes a
+    /// bucket version by version. Nobody has written it then. `before` is the previous stay at its path.
+    fn is_passing(&self, before: Option<&Stay>) -> bool {
+        let goes_on = |before: &Stay| (before.until(), before.stored) == (self.since, self.stored);
+        let has_returned = !self.is_folder
+            && !self.was_moved
+            && self.version == self.since
+            && self.stored < self.since
+            && !before.is_some_and(goes_on);
+        let ms = |stamp| Moment::of_change(stamp).unix_ms();
+        has_returned
+            && matches!(self.end, Some((until, Change::Deleted, _)) if ms(until) - ms(self.since) < PASSING_MS)
+    }
+
     /// Cuts the stay to the time in which `folder` was in its place.
     fn within(mut self, folder: &Stay) -> Stay {
         if self.since < folder.since {
@@ -139,6 +153,18 @@ impl Stay {
         }
         self
     }
+}
+
+/// Returns the `timeline` of a path without its [passing](Stay::is_passing) versions.
+pub(super) fn without_passing(timeline: &[Version]) -> Vec<Version> {
+    let stay = |version: &Version| Some(Stay::of(String::new(), version, version.node.as_ref()?));
+    let stays = Vec::from_iter(timeline.iter().map(stay));
+    let is_passing = |index: usize| {
+        let before = stays.get(index + 1).and_then(Option::as_ref);
+        stays[index].as_ref().is_some_and(|stay| stay.is_passing(before))
+    };
+    let kept = (0..timeline.len()).filter(|index| !is_passing(*index));
+    kept.map(|index| timeline[index].clone()).collect()
 }
 
 /// Returns the user's name in `caller`, which has the form of `Version::caller`. A client without a name has acted with
@@ -205,23 +231,12 @@ impl Changes {
         Ok(Changes { stays, from, hidden })
     }
 
-    /// Leaves out each older S3 version that was current only between two deletions, as when a tool removes a bucket version
-    /// by version. Nobody has written it then.
+    /// Leaves out the [passing](Stay::is_passing) versions.
     pub(super) fn without_passing_versions(mut self) -> Changes {
         let mut passing = HashSet::new();
         for stays in self.paths() {
             for (index, stay) in stays.iter().enumerate() {
-                let goes_on = |before: &Stay| (before.until(), before.stored) == (stay.since, stay.stored);
-                let has_returned = !stay.is_folder
-                    && stay.since > self.from
-                    && stay.version == stay.since
-                    && stay.stored < stay.since
-                    && !stays[..index].last().is_some_and(goes_on);
-                let ms = |stamp| Moment::of_change(stamp).unix_ms();
-                if has_returned
-                    && let Some((until, Change::Deleted, _)) = stay.end
-                    && ms(until) - ms(stay.since) < PASSING_MS
-                {
+                if stay.since > self.from && stay.is_passing(stays[..index].last()) {
                     passing.insert(stay.since);
                 }
             }

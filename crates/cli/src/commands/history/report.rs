@@ -127,8 +127,6 @@ pub(super) struct Report<'a> {
     pub(super) by: Option<&'a str>,
     /// The name under which the history has recorded a restore with `by`.
     pub(super) restorer: Option<String>,
-    /// The log of an SQLite database, if the restored file has one now or had one at the moment.
-    pub(super) database_log: Option<String>,
     pub(super) accepts_stand_ins: bool,
 }
 
@@ -261,7 +259,7 @@ impl Report<'_> {
             "comes back without the older S3 versions that were deleted by their ids, if there were any",
         );
         add(
-            &mut self.database_log.iter(),
+            &mut self.prepared.database_log.iter(),
             "belongs to this database, but is not restored with it: close the database, and restore their folder",
         );
         add(

@@ -98,44 +98,6 @@ async fn first_user_after(client: &Client, path: &str, before: Option<Moment>) -
     Some(changes.events().into_iter().next()?.user)
 }
 
-/// Returns the path of the write-ahead log that SQLite keeps or has kept beside the restored file. The file alone then
-/// lacks the last commits.
-async fn database_log(client: &Client, prepared: &Prepared, to: &str) -> Option<String> {
-    if prepared.then.kind() != Kind::File {
-        return None;
-    }
-    for (at, database) in [(prepared.at, prepared.from.path.as_str()), (Moment::PRESENT, to)] {
-        let log = format!("{database}-wal");
-        let client = client.at(at).on_stand_in(|_, _| ());
-        if matches!(client.find(log.as_str()).await, Ok(Some(node)) if node.size > 0) {
-            return Some(log);
-        }
-    }
-    None
-}
-
-/// Returns the path of the rollback journal that SQLite still needed while the chosen version of a database was current.
-/// That version has half a transaction.
-async fn unfinished_journal(client: &Client, prepared: &Prepared) -> Option<String> {
-    let path = format!("{}-journal", prepared.from.path);
-    let journal_at = async |at: Moment| {
-        let found = client
-            .at(at)
-            .on_stand_in(|_, _| ())
-            .find(path.as_str())
-            .await
-            .ok()?;
-        found.filter(|node| node.size > 0 && at.stand_in(node).is_none())
-    };
-    let written = prepared.then.version;
-    let last = journal_at(prepared.at).await?;
-    // A commit empties, overwrites or deletes the journal. A journal that still exists is of the first two kinds.
-    let is_unfinished = last.version < written
-        || journal_at(Moment::of_change(written)).await?.inode == last.inode
-            && client.find(path.as_str()).await.ok()?.is_none();
-    is_unfinished.then_some(path)
-}
-
 /// Prints the latest bursts of changes below the existing directory at `path`, each with the command that takes it back.
 async fn offer_bursts(client: &Client, out: &Output, path: &str) {
     let Ok(Ok(changes)) = tokio::time::timeout(SEARCH, Changes::read(client, path, None)).await else {
@@ -162,19 +124,6 @@ impl Restore {
         let path = clean(&self.path)?;
         let to = clean(self.to.as_ref().unwrap_or(&self.path))?;
         let prepared = self.prepare(client, out, &path, &to).await?;
-        let database_log = database_log(client, &prepared, &to).await;
-        if prepared.now.is_some()
-            && !self.at.is_given()
-            && let Some(log) = match &database_log {
-                Some(log) => Some(log.clone()),
-                None => unfinished_journal(client, &prepared).await,
-            }
-        {
-            return Err(Error::FailedPrecondition(format!(
-                "{to} is a database whose earlier version is not complete without {log}: close the database, and restore its folder to a moment that `minfs log` lists"
-            ))
-            .into());
-        }
         let mut before = None;
         if prepared.now.as_ref().is_some_and(is_folder) && !self.dry_run {
             before = Some(client.present_moment(&to).await?);
@@ -222,7 +171,6 @@ impl Restore {
             only_missing: self.missing,
             by: self.by.as_deref(),
             restorer,
-            database_log,
             accepts_stand_ins: self.stand_ins,
         };
         Ok(report.print(out))

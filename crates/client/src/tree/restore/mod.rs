@@ -1,10 +1,11 @@
 //! Restores a path: chooses the moment from the path's timeline, and runs the [`Plan`](super::Plan)s that make the path equal to it.
 //! `minfs restore` and [`Client::restore`] call this module; begin with [`Restore`].
 //!
-//! `moment` chooses the default moment, and `by_user` the paths that belong to one user's changes. `plans` runs the
-//! restore.
+//! `moment` chooses the default moment, and `by_user` the paths that belong to one user's changes. `databases`
+//! refuses half a database, and `plans` runs the restore.
 
 mod by_user;
+mod databases;
 mod moment;
 mod plans;
 
@@ -16,7 +17,7 @@ use minfs_proto::v1::{Restored, Version};
 
 pub use self::by_user::Spared;
 use self::moment::{Choice, choose, is_litter, refill, saves, surely_differs};
-use super::changes::{Changes, Stay};
+use super::changes::{Changes, Stay, without_passing};
 use super::listing::has_same_bytes;
 use super::readable::are_equal;
 use super::selection::{Selected, Selection};
@@ -83,6 +84,8 @@ pub struct Prepared {
     pub is_open_ended: bool,
     /// Another moment that the user may have meant.
     pub alternative: Option<Alternative>,
+    /// The write-ahead log that SQLite keeps or has kept beside the file. The file alone then lacks the last commits.
+    pub database_log: Option<String>,
     /// The paths that keep the change of another user than [`Restore::by`].
     pub spared: Vec<Spared>,
     restore: Restore,
@@ -115,7 +118,8 @@ impl Restore {
     ///
     /// # Errors
     /// Returns [`Error::NotFound`] if the history has nothing to bring back, and [`Error::AlreadyExists`] if a directory is
-    /// in the way, or another entry at the place of a copy.
+    /// in the way, or another entry at the place of a copy. Returns [`Error::FailedPrecondition`] if the default moment has
+    /// half a database.
     pub fn prepare<'a>(&'a self, client: &Client) -> BoxFuture<'a, Result<Prepared>> {
         let client = client.at(Moment::PRESENT);
         Box::pin(async move {
@@ -136,6 +140,7 @@ impl Restore {
             if let Some(user) = &self.by {
                 prepared.take_back(user).await?;
             }
+            prepared.check_database().await?;
             Ok(prepared)
         })
     }
@@ -151,6 +156,7 @@ impl Restore {
             from_other_moments: 0,
             is_open_ended: false,
             alternative: None,
+            database_log: None,
             spared: Vec::new(),
             restore: self.clone(),
             client,
@@ -180,14 +186,19 @@ impl Restore {
         let is_copy = self.is_copy();
         let is_enough = move |timeline: &[Version]| match choose(timeline, is_copy) {
             // The save that an earlier restore brought back may be anywhere.
-            Choice::Saves(_) if timeline[1].by_restore => false,
+            Choice::Saves(_) if timeline.get(1).is_some_and(|it| it.by_restore) => false,
             Choice::Saves(saves) => saves.iter().any(|save| is_other_save(save, &timeline[0])),
             Choice::Last(last) => !last.is_former && last.node.as_ref().is_some_and(|it| !is_folder(it)),
             Choice::Directory => !is_copy,
             Choice::Hidden => true,
             Choice::Nothing => false,
         };
-        let timeline = client.timeline_until(path.into(), is_enough).await?;
+        let all = client.timeline_until(path.into(), |found| is_enough(&without_passing(found)));
+        let all = all.await?;
+        let mut timeline = without_passing(&all);
+        if timeline.iter().all(|version| version.until == 0) {
+            timeline = all;
+        }
         match choose(&timeline, is_copy) {
             Choice::Saves(saves) => self.of_save(client, &timeline, &saves).await,
             Choice::Last(last) => {
