@@ -129,6 +129,34 @@ class LikeMinio(unittest.TestCase):
         self.assertEqual(send_signed("GET", url, key=key)[0], 403)
         self.assertRegex(said, b"(?s)grant read.*narrow.*policy.*widen")
 
+    def test_tags_that_s3_refuses_stay_hidden_in_other_doors(self):
+        for name in ("by-list", "by-policy"):
+            self.site.add_user(name, f"write /{name}", f"write /{name}-own")
+            deny = {"Effect": "Deny", "Principal": "*", "Action": "s3:GetObjectTagging", "Resource": f"arn:aws:s3:::{name}/*"}
+            setup = {"buckets": {name: {}, f"{name}-own": {}}}
+            if name == "by-policy":
+                setup["buckets"][name]["policy"] = {"Statement": [deny]}
+            else:
+                setup["users"] = {name: {"s3_actions": {name: ["GetObject", "ListBucket", "PutObject", "DeleteObject"]}}}
+            self.site.minfs("apply", saved(setup))
+            self.s3.put_object(Bucket=name, Key="d/k", Body=b"x", Tagging="salary=high", Metadata={"colour": "red"})
+            environment = servers.ENVIRONMENT | {"MINFS_TOKEN": self.site.minfs("user", "token", name).decode().strip()}
+
+            def run(*arguments, environment=environment):
+                command = [servers.PROGRAMS / "minfs", *self.site.options, *arguments]
+                return subprocess.run(command, env=environment, capture_output=True, check=False)
+
+            path = f"/{name}/d/k"
+            self.assertIn(b"salary", self.site.minfs("stat", path))
+            self.assertIn(b"colour", run("stat", path).stdout)
+            for command in (("stat", path), ("ls", "-l", f"/{name}/d"), ("log", path), ("find", f"/{name}")):
+                done = run("--json", *command)
+                self.assertTrue(done.returncode == 0 and b"salary" not in done.stdout, done)
+            for command in (("cp", f"minfs:{path}", f"minfs:/{name}-own/k"), ("mv", path, f"/{name}-own/k"), ("mv", f"/{name}/d", f"/{name}-own/d")):
+                self.assertIn(b"GetObjectTagging", run(*command).stderr, command)
+            self.assertEqual([run("mv", path, f"{path}2").returncode, run("cat", f"{path}2").stdout], [0, b"x"])
+            self.assertIn(b"salary", self.site.minfs("stat", f"{path}2"))
+
     def test_a_limit_of_actions_outlasts_its_bucket_but_not_its_user(self):
         key = self.site.add_user("uploader", "write /later")
         limit = {"users": {"uploader": {"s3_actions": {"later": ["PutObject"]}}}}

@@ -23,6 +23,8 @@ use super::quirks::Quirk;
 
 /// The actions that give the content of an object.
 pub const READ: &[Action] = &[Action::GetObject, Action::GetObjectVersion];
+/// The actions that give the tags of an object.
+pub const TAGS: &[Action] = &[Action::GetObjectTagging, Action::GetObjectVersionTagging];
 /// The actions that give the names in a folder.
 pub const LIST: &[Action] = &[Action::ListBucket, Action::ListBucketVersions];
 /// The actions that create or change an object.
@@ -83,7 +85,9 @@ impl Request<'_> {
             ConditionKey::CreatesObject => Fact::of(Some("true")),
             ConditionKey::Parameter("prefix") => Fact::of(lists.then_some(self.key)),
             // As in S3, only a read sees the tags of the object.
-            ConditionKey::ExistingTag(_) if !READ.contains(&action) => Fact::Values(Vec::new()),
+            ConditionKey::ExistingTag(_) if !READ.contains(&action) && !TAGS.contains(&action) => {
+                Fact::Values(Vec::new())
+            }
             _ => Fact::Unknown,
         }
     }
@@ -114,7 +118,9 @@ impl Access {
     /// Returns whether [`Access::denies`] can be true for any request.
     pub fn binds_other_doors(&self) -> bool {
         let binds = |statement: &Statement| {
-            let mut actions = [READ, LIST, PUT, DELETE, ERASE, EXPIRE].into_iter().flatten();
+            let mut actions = [READ, TAGS, LIST, PUT, DELETE, ERASE, EXPIRE]
+                .into_iter()
+                .flatten();
             !statement.allows
                 && actions.any(|action| statement.has(*action))
                 && !statement.condition_keys().any(describes_form)

@@ -22,6 +22,7 @@ use super::reads::{directory_at, node};
 use crate::gateway::backend::Backend;
 use crate::gateway::call::Call;
 use crate::gateway::files::pages::{PAGE_BYTES, pages};
+use crate::gateway::rights::ReadAccess;
 use crate::gateway::scanner::ScanError;
 use crate::gateway::status::Failure;
 
@@ -74,7 +75,7 @@ pub(super) async fn history(
         let directory = backend.scanner.scan(call, find).await?.inode;
         let read = move |view: &StateView<'_>, from: String, size: usize| {
             reader.check(view, directory, "", &target)?;
-            deleted(view, reader.clock.unix_ms(), directory, from, size)
+            deleted(view, &reader.look(view)?, directory, from, size)
         };
         return Ok(pages(backend.clone(), call, String::new(), read));
     }
@@ -101,7 +102,7 @@ pub(super) async fn history(
     let (place, after) = backend.scanner.scan(call, find).await?;
     let read = move |view: &StateView<'_>, after: Stamp, size: usize| {
         reader.check(view, place.directory, &place.name, &target)?;
-        versions(view, reader.clock.unix_ms(), &place, after, size)
+        versions(view, &reader.look(view)?, &place, after, size)
     };
     Ok(pages(backend.clone(), call, after, read))
 }
@@ -135,7 +136,7 @@ fn end_of_older(view: &StateView<'_>, place: &Dentry, newest: u32) -> Result<Sta
 /// page begins. The current version comes last.
 fn versions(
     view: &StateView<'_>,
-    now_ms: i64,
+    look: &ReadAccess,
     place: &Dentry,
     mut after: Stamp,
     size: usize,
@@ -149,7 +150,7 @@ fn versions(
         }
         after = past.until;
         if past.stood() {
-            let version = version(view, now_ms, name, past)?;
+            let version = version(view, look, (place.directory, name), past)?;
             bytes += version.encoded_len();
             versions.push(version);
         }
@@ -161,7 +162,13 @@ fn versions(
     if let Some(present) = view.entry(place.directory, &place.name)? {
         versions.push(v1::Version {
             author: present.attributes.author.clone(),
-            node: Some(node(view, now_ms, place.name.clone(), present, Stamp::PRESENT)?),
+            node: Some(node(
+                view,
+                look,
+                (place.directory, place.name.clone()),
+                present,
+                Stamp::PRESENT,
+            )?),
             ..v1::Version::default()
         });
     }
@@ -172,7 +179,7 @@ fn versions(
 /// starting at `from`.
 fn deleted(
     view: &StateView<'_>,
-    now_ms: i64,
+    look: &ReadAccess,
     directory: InodeId,
     from: String,
     size: usize,
@@ -189,7 +196,7 @@ fn deleted(
         if let Some(last) = last
             && view.entry(directory, &name)?.is_none()
         {
-            let version = version(view, now_ms, name.clone(), last)?;
+            let version = version(view, look, (directory, name.clone()), last)?;
             bytes += version.encoded_len();
             versions.push(version);
         }
@@ -203,8 +210,8 @@ fn deleted(
 
 fn version(
     view: &StateView<'_>,
-    now_ms: i64,
-    name: String,
+    look: &ReadAccess,
+    place: (InodeId, String),
     past: PastEntry,
 ) -> Result<v1::Version, ScanError> {
     let until = past.until;
@@ -216,7 +223,7 @@ fn version(
             Change::Deleted if past.entry.is_directory() => deleted_files(view, past.entry.inode, until)?,
             _ => None,
         },
-        node: Some(node(view, now_ms, name, past.entry, until.before())?),
+        node: Some(node(view, look, place, past.entry, until.before())?),
         until: until.0,
         ended_by: change_to_proto(past.ended_by).into(),
         caller: past.caller,

@@ -14,7 +14,7 @@ use minfs_state::domain::access::rights::Demand;
 use minfs_state::domain::blocks::pieces::runs_of;
 use minfs_state::domain::command::{Handle, Refusal, Target};
 use minfs_state::domain::history::resolve::place_at;
-use minfs_state::domain::names::inodes::resolve;
+use minfs_state::domain::names::inodes::{ResolvedHandle, resolve};
 use minfs_state::domain::state::{Entry, Stamp, UsedRun};
 use minfs_state::domain::tables::ReadTables;
 use minfs_state::domain::tree::walk::{LastLink, entry_at};
@@ -116,8 +116,14 @@ async fn locate_now(
     let extents = request.extents;
     let scan = backend.scanner.scan(call, move |view| {
         let look = reader.look(view)?;
-        let (name, entry, arrival) =
-            by_name_or_inode(view, look.demand(), &target, request.inode, at, LastLink::Follow)?;
+        let (
+            ResolvedHandle {
+                directory,
+                name,
+                entry,
+            },
+            arrival,
+        ) = by_name_or_inode(view, look.demand(), &target, request.inode, at, LastLink::Follow)?;
         if entry.is_directory() {
             return Err(refusals::is_a_directory(&target).into());
         }
@@ -169,7 +175,7 @@ async fn locate_now(
             arrived: arrival.arrived.0,
             renamed: arrival.renamed.0,
             unapproved: arrival.unapproved.0,
-            ..node(view, look.now_ms, name, entry, at)?
+            ..node(view, &look, (directory, name), entry, at)?
         });
         answer.merge(&located)?;
         Ok((answer, count))

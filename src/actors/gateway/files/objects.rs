@@ -12,6 +12,7 @@ use minfs_state::domain::objects::listing::{ListItem, ListItemKind, Position, Qu
 use minfs_state::domain::state::{Entry, Stamp};
 use minfs_state::domain::tree::buckets::arrival;
 use minfs_state::encoding::{key_from_proto, moment_from_proto, moment_to_proto, target_from_proto};
+use minfs_state::storage::StorageError;
 use minfs_state::storage::tables::StateView;
 use minfs_state::storage::tables::meter::ReadBudget;
 
@@ -19,7 +20,7 @@ use super::reads::{directory_at, node};
 use crate::gateway::backend::Backend;
 use crate::gateway::call::Call;
 use crate::gateway::files::beginning::check_existed;
-use crate::gateway::rights::{Reader, Rule};
+use crate::gateway::rights::{ReadAccess, Reader, Rule};
 use crate::gateway::scanner::ScanError;
 use crate::gateway::status::Failure;
 
@@ -44,7 +45,7 @@ pub(super) async fn list_objects(
 ) -> Result<v1::ListObjectsResponse, Failure> {
     let at = moment_from_proto(request.at);
     let at_or_all = (!request.versions).then_some(at);
-    let read = move |view: &StateView<'_>, now_ms: i64, bucket: &Entry, question: Question| {
+    let read = move |view: &StateView<'_>, look: &ReadAccess, bucket: &Entry, question: Question| {
         let page = list(
             view,
             bucket.inode,
@@ -57,7 +58,7 @@ pub(super) async fn list_objects(
         let found = page
             .found
             .into_iter()
-            .map(|found| to_proto(view, now_ms, found, at, &mut last));
+            .map(|found| to_proto(view, look, found, at, &mut last));
         Ok(v1::ListObjectsResponse {
             found: found.collect::<Result<_, ScanError>>()?,
             next: page.next.map(position_to_proto),
@@ -72,7 +73,7 @@ pub(super) async fn list_versions(
     call: &Call,
     request: v1::ListObjectsRequest,
 ) -> Result<v1::ListVersionsResponse, Failure> {
-    let read = |view: &StateView<'_>, now_ms: i64, bucket: &Entry, question: Question| {
+    let read = |view: &StateView<'_>, look: &ReadAccess, bucket: &Entry, question: Question| {
         let of_bucket = Some(View::of(view, bucket)?);
         let page = list(
             view,
@@ -83,7 +84,7 @@ pub(super) async fn list_versions(
             },
         )?;
         let versions = page.found.into_iter().map(|ListItem { key, what }| match what {
-            ListItemKind::Listed(version) => version_to_proto(view, now_ms, key, &version),
+            ListItemKind::Listed(version) => version_to_proto(view, look, key, &version),
             ListItemKind::Prefix | ListItemKind::Stood(_) => Ok(v1::ObjectVersion {
                 key,
                 ..v1::ObjectVersion::default()
@@ -97,13 +98,13 @@ pub(super) async fn list_versions(
     page(backend, call, request, Stamp::PRESENT, read).await
 }
 
-/// Checks a request for a list, and answers it with `read`, which also gets the cluster's time.
+/// Checks a request for a list, and answers it with `read`, which also gets the caller's rights.
 async fn page<P: Send + 'static>(
     backend: &Backend,
     call: &Call,
     request: v1::ListObjectsRequest,
     at: Stamp,
-    read: impl Fn(&StateView<'_>, i64, &Entry, Question) -> Result<P, ScanError> + Send + Sync + 'static,
+    read: impl Fn(&StateView<'_>, &ReadAccess, &Entry, Question) -> Result<P, ScanError> + Send + Sync + 'static,
 ) -> Result<P, Failure> {
     let limit = request.limit;
     if !(1..=MAX_FOUND).contains(&limit) {
@@ -132,7 +133,7 @@ async fn page<P: Send + 'static>(
         look.access
             .check_tree(view, folder, &format_args!("{target}{below}"))??;
         let question = Question {
-            access: look.access,
+            access: look.access.clone(),
             at: None,
             view: None,
             prefix: request.prefix.clone(),
@@ -141,7 +142,7 @@ async fn page<P: Send + 'static>(
             limit: records.min(limit as usize),
             records,
         };
-        read(view, look.now_ms, &bucket, question)
+        read(view, &look, &bucket, question)
     });
     if let Some(page) = backend
         .scanner
@@ -187,20 +188,26 @@ pub(super) async fn stat_version(
             id => versions.find(view, id)?,
         };
         let missing = || Refusal::not_found(format!("version not found: {bucket}/{key}"));
-        version_to_proto(view, look.now_ms, key.clone(), &found.ok_or_else(missing)?)
+        version_to_proto(view, &look, key.clone(), &found.ok_or_else(missing)?)
     };
     backend.scanner.scan(call, scan).await
 }
 
 fn version_to_proto(
     view: &StateView<'_>,
-    now_ms: i64,
+    look: &ReadAccess,
     key: String,
     version: &Version,
 ) -> Result<v1::ObjectVersion, ScanError> {
-    let node = version
-        .entry()
-        .map(|entry| node(view, now_ms, String::new(), entry.clone(), version.stored));
+    let node = version.entry().map(|entry| {
+        object_node(
+            view,
+            look,
+            (version.directory(), &key),
+            entry.clone(),
+            version.stored,
+        )
+    });
     let moves = arrival(view, version.directory())?;
     let arrived = version.present_in().map_or(0, |_| moves.arrived.0);
     let renamed = moves.renamed.0;
@@ -227,7 +234,7 @@ fn version_to_proto(
 /// directory's [`arrival`].
 fn to_proto(
     view: &StateView<'_>,
-    now_ms: i64,
+    look: &ReadAccess,
     found: ListItem,
     at: Stamp,
     last: &mut (InodeId, Stamp),
@@ -242,14 +249,30 @@ fn to_proto(
         *last = (version.directory, arrival(view, version.directory)?.arrived);
     }
     let arrived = if version.entry.is_file() { last.1.0 } else { 0 };
+    let node = object_node(view, look, (version.directory, &found.key), version.entry, at)?;
     Ok(v1::FoundObject {
         key: found.key,
-        node: Some(v1::Node {
-            arrived,
-            ..node(view, now_ms, String::new(), version.entry, at)?
-        }),
+        node: Some(v1::Node { arrived, ..node }),
         since: version.since.0,
         until: moment_to_proto(version.until),
+    })
+}
+
+/// Converts the entry of the object `key` in `directory`. The node has no name, because the answer has the key.
+fn object_node(
+    view: &StateView<'_>,
+    look: &ReadAccess,
+    (directory, key): (InodeId, &str),
+    entry: Entry,
+    at: Stamp,
+) -> Result<v1::Node, StorageError> {
+    let mut name = String::new();
+    if look.access.may_be_denied() {
+        name.extend(path_of(key.trim_end_matches('/')).rsplit('/').next());
+    }
+    Ok(v1::Node {
+        name: String::new(),
+        ..node(view, look, (directory, name), entry, at)?
     })
 }
 

@@ -38,7 +38,7 @@ use crate::gateway::backend::Backend;
 use crate::gateway::call::Call;
 use crate::gateway::files::beginning::check_existed;
 use crate::gateway::files::pages::{PAGE_BYTES, pages};
-use crate::gateway::rights::Reader;
+use crate::gateway::rights::{ReadAccess, Reader};
 use crate::gateway::scanner::ScanError;
 use crate::gateway::status::Failure;
 
@@ -61,8 +61,14 @@ pub(super) async fn stat(
     let session = call.session;
     let stat = move |view: &StateView<'_>| {
         let look = reader.look(view)?;
-        let (name, entry, arrival) =
-            by_name_or_inode(view, look.demand(), &target, request.inode, at, last_link)?;
+        let (
+            ResolvedHandle {
+                directory,
+                name,
+                entry,
+            },
+            arrival,
+        ) = by_name_or_inode(view, look.demand(), &target, request.inode, at, last_link)?;
         check_existed(since_ms, view, entry.inode, at)?;
         let visibility = look.access.visibility_of(view, &entry)?;
         let mut bytes_left = None;
@@ -83,9 +89,9 @@ pub(super) async fn stat(
         };
         let node = visible_node(
             view,
-            look.now_ms,
+            &look,
             visibility.unwrap_or(Visibility::Way),
-            name,
+            (directory, name),
             entry,
             at,
         )?;
@@ -174,7 +180,7 @@ pub(super) async fn list(
                 break;
             } else if let Some(visibility) = visible.visibility(&name, entry.is_directory()) {
                 visible.redact(view, &name, &mut entry)?;
-                let node = visible_node(view, look.now_ms, visibility, name, entry, at)?;
+                let node = visible_node(view, &look, visibility, (directory, name), entry, at)?;
                 bytes += node.encoded_len();
                 nodes.push(node);
             }
@@ -219,7 +225,7 @@ fn existing(
     })
 }
 
-/// Looks up an entry by path or, if `inode` is not 0, as a [`Handle`]. Returns the name, the entry and its `Arrival`,
+/// Looks up an entry by path or, if `inode` is not 0, as a [`Handle`]. Returns the entry with its place, and its `Arrival`,
 /// which tells when renames of directories brought the file to its current path.
 pub(super) fn by_name_or_inode(
     view: &StateView<'_>,
@@ -228,28 +234,22 @@ pub(super) fn by_name_or_inode(
     inode: u64,
     at: Stamp,
     last_link: LastLink,
-) -> Result<(String, Entry, Arrival), ScanError> {
-    if inode == 0 {
-        let ResolvedHandle {
-            directory,
-            name,
-            entry,
-        } = existing(view, demand, target, at, last_link)?;
-        let has_key = at == Stamp::PRESENT && entry.is_file();
+) -> Result<(ResolvedHandle, Arrival), ScanError> {
+    if inode != 0 {
+        let target = target.clone();
+        let inode = InodeId(inode);
         return Ok((
-            name,
-            entry,
-            if has_key {
-                arrival(view, directory)?
-            } else {
-                Arrival::default()
-            },
+            resolve(view, demand, &Handle { target, inode }, at)??,
+            Arrival::default(),
         ));
     }
-    let target = target.clone();
-    let inode = InodeId(inode);
-    let found = resolve(view, demand, &Handle { target, inode }, at)??;
-    Ok((found.name, found.entry, Arrival::default()))
+    let found = existing(view, demand, target, at, last_link)?;
+    let arrival = if at == Stamp::PRESENT && found.entry.is_file() {
+        arrival(view, found.directory)?
+    } else {
+        Arrival::default()
+    };
+    Ok((found, arrival))
 }
 
 pub(super) fn directory_at(
@@ -270,13 +270,13 @@ pub(super) fn directory_at(
 /// leads to a path that the caller may read, only its name, inode, kind, mode and owner are shown.
 pub(super) fn visible_node(
     view: &StateView<'_>,
-    now_ms: i64,
+    look: &ReadAccess,
     visibility: Visibility,
-    name: String,
+    place: (InodeId, String),
     entry: Entry,
     at: Stamp,
 ) -> Result<v1::Node, StorageError> {
-    let node = node(view, now_ms, name, entry, at)?;
+    let node = node(view, look, place, entry, at)?;
     Ok(match visibility {
         Visibility::Whole => node,
         Visibility::Way => v1::Node {
@@ -292,14 +292,15 @@ pub(super) fn visible_node(
 }
 
 /// Converts an entry into the `Node` that clients receive. A directory's totals and rules, such as its quota, are
-/// included only when the present is read. `now_ms` is the cluster's time, from which a default retention is counted.
+/// included only when the present is read.
 pub(super) fn node(
     view: &StateView<'_>,
-    now_ms: i64,
-    name: String,
-    entry: Entry,
+    look: &ReadAccess,
+    (directory, name): (InodeId, String),
+    mut entry: Entry,
     at: Stamp,
 ) -> Result<v1::Node, StorageError> {
+    look.access.hide_tags(view, (directory, &name), &mut entry)?;
     let (special, device) = special_to_proto(entry.attributes.special);
     let ctime = entry.ctime();
     let mut node = v1::Node {
@@ -323,7 +324,7 @@ pub(super) fn node(
         has_version_id: entry.origin.has_id,
         access: entry.attributes.access,
         object_lock: object_lock_to_proto(match entry.origin.lock {
-            lock if lock.is_default => lock.at(now(view, now_ms)?),
+            lock if lock.is_default => lock.at(now(view, look.now_ms)?),
             lock => lock,
         }),
         ..v1::Node::default()

@@ -21,7 +21,7 @@ use super::pages::{PAGE_BYTES, pages};
 use super::reads::visible_node;
 use crate::gateway::backend::Backend;
 use crate::gateway::call::Call;
-use crate::gateway::rights::Reader;
+use crate::gateway::rights::{ReadAccess, Reader};
 use crate::gateway::scanner::ScanError;
 use crate::gateway::status::Failure;
 
@@ -94,7 +94,7 @@ fn of_path(
                 v1::Version {
                     is_former: span.former_path.is_some(),
                     path: span.former_path.clone().or(own_path.clone()).unwrap_or_default(),
-                    ..version(view, look.now_ms, visibility.unwrap_or(Visibility::Way), *span)?
+                    ..version(view, &look, visibility.unwrap_or(Visibility::Way), *span)?
                 }
             }
             Some(Found::Hidden) if !cursor.was_hidden => v1::Version {
@@ -137,7 +137,7 @@ fn of_names(
             && let Some(visibility) = visible.visibility(&span.name, span.entry.is_directory())
         {
             visible.redact(view, &span.name, &mut span.entry)?;
-            let version = version(view, look.now_ms, visibility, span)?;
+            let version = version(view, &look, visibility, span)?;
             bytes += version.encoded_len();
             versions.push(version);
         }
@@ -150,7 +150,7 @@ fn of_names(
 
 fn version(
     view: &StateView<'_>,
-    now_ms: i64,
+    look: &ReadAccess,
     visibility: Visibility,
     span: Span,
 ) -> Result<v1::Version, ScanError> {
@@ -193,7 +193,14 @@ fn version(
             });
         }
     }
-    let mut node = visible_node(view, now_ms, visibility, span.name, span.entry, at)?;
+    let mut node = visible_node(
+        view,
+        look,
+        visibility,
+        (span.directory, span.name),
+        span.entry,
+        at,
+    )?;
     // A restore needs to know that a copy of a deleted directory would lack its quota.
     if quota.is_some_and(|quota| quota != v1::Quota::default()) {
         node.quota = quota;

@@ -186,7 +186,7 @@ impl Watched {
         let mut seen = HashSet::new();
         let mut directories = HashMap::new();
         let work = view.budget().work;
-        let now_ms = self.reader.clock.unix_ms();
+        let look = self.reader.look(view)?;
         let deleted_trees: HashSet<_> = changed
             .iter()
             .flat_map(|entry| &entry.deleted_trees)
@@ -223,7 +223,8 @@ impl Watched {
                     || entry.as_ref().map_or(Ok(false), |entry| {
                         follows_directory(view, *parent, name, entry, position.after)
                     })?;
-                let node = entry.map(|entry| node(view, now_ms, name.clone(), entry, Stamp::PRESENT));
+                let node =
+                    entry.map(|entry| node(view, &look, (*parent, name.clone()), entry, Stamp::PRESENT));
                 let path = v1::ChangedPath {
                     path,
                     node: node.transpose()?,

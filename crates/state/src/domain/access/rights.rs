@@ -17,10 +17,11 @@
 //!   [`s3_actions`] do so unless she administers `/`.
 //!
 //! This module computes the caller's rights. `demand` checks them at a place, `denials` asks the bucket policies,
-//! `withheld` asks the [`s3_actions`], and `visible` filters listings.
+//! `withheld` asks the [`s3_actions`], `visible` filters listings, and `tags` hides the tags of objects.
 
 mod demand;
 pub(crate) mod denials;
+mod tags;
 mod visible;
 mod withheld;
 

@@ -51,6 +51,8 @@ pub(crate) fn link<T: Tables>(
         Reach::Entry
     )?);
     let new = (place.directory, place.name.as_str());
+    let access = context.access;
+    allowed!(access.check_tags_stay_hidden(tables, &found.entry, Reach::Entry, found.place(), new)?);
     if found.directory == HIDDEN {
         return if is_linkable(tables, context, file.inode)? {
             tables.all_or_none(|tables| give_first_name(tables, context, &found, new))

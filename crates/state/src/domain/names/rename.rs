@@ -194,6 +194,7 @@ fn check_policies<T: ReadTables>(
     let reach = Reach::of(entry);
     allowed!(access.check_denials(tables, from, Some(entry), &[READ, DELETE], reach)?);
     allowed!(access.check_denials(tables, to, None, &[PUT], reach)?);
+    allowed!(access.check_tags_stay_hidden(tables, entry, reach, from, to)?);
     if entry.is_directory()
         && access
             .check_denials(tables, to, None, &[LIST, READ, DELETE], reach)?

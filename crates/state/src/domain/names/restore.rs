@@ -37,7 +37,7 @@
 //! A restore is an ordinary change with a new stamp. A file that it replaces moves to the history, so the restore can
 //! be undone.
 
-use minfs_policy::other_doors::PUT;
+use minfs_policy::other_doors::{PUT, READ};
 use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
 use minfs_proto::objects::object_keys::{IMPLICIT, LIFECYCLE, RESTORING, VERSION_MOMENTS, VERSIONING};
@@ -82,14 +82,14 @@ pub(crate) fn copy<T: Tables>(
     mut purpose: Purpose,
 ) -> Result<Applied, T::Error> {
     let to_read = context.access.to(Right::Read);
-    let source = allowed!(
+    let found = allowed!(
         if VERSION_MOMENTS.contains(&at.0) && context.format < WITH_SAFE_UNDO {
             place_of(tables, to_read, from, at, LastLink::Keep)?.map_err(|it| it.or_not_found(from))
         } else {
             place_at(tables, to_read, from, at, LastLink::Keep)?
         }
     );
-    let Some(mut source) = source.entry else {
+    let Some(mut source) = found.entry else {
         return Ok(Err(Refusal::not_found(format!("not found: {from}"))));
     };
     let place = allowed!(context.place_to_write(tables, to, LastLink::Keep)?);
@@ -98,6 +98,13 @@ pub(crate) fn copy<T: Tables>(
     {
         return Ok(Err(Refusal::already_exists(format!("already exists: {to}"))));
     }
+    allowed!(context.access.check_tags_stay_hidden(
+        tables,
+        &source,
+        Reach::Entry,
+        (found.directory, &found.name),
+        (place.directory, &place.name)
+    )?);
     if purpose == Purpose::OwnCopy {
         give_to_caller(tables, context, &mut source, &place)?;
         purpose = Purpose::Copy;
@@ -440,6 +447,13 @@ pub(crate) fn restore<T: Tables>(
             "a link is on the way to {to}"
         ))
         .into()));
+    }
+    if !is_in_place {
+        let access = context.access;
+        let reach = Reach::of(&entry);
+        let new = (place.directory, place.name.as_str());
+        allowed!(access.check_denials(tables, (directory, name), Some(&entry), &[READ], reach)?);
+        allowed!(access.check_tags_stay_hidden(tables, &entry, reach, (directory, name), new)?);
     }
     let deletion = if entry.is_directory() {
         deletion_of(tables, entry.inode)?

@@ -58,7 +58,7 @@ struct Question<'q> {
 
 impl Access {
     /// Returns whether the `Deny` of any bucket, or the user's `s3_actions`, may bind this caller.
-    pub(crate) fn may_be_denied(&self) -> bool {
+    pub fn may_be_denied(&self) -> bool {
         matches!(&self.0, Scope::Granted(granted) if granted.bound_at_ms.is_some() || granted.withheld.is_any())
     }
 
