@@ -329,14 +329,15 @@ class Restores(unittest.TestCase):
             site.s3.delete_object(Bucket="data", Key=key, VersionId=version)
             site.minfs("restore", f"/data/{key[:4]}")
             self.assertEqual(site.s3.get_object(Bucket="data", Key=key)["Body"].read(), b"x")
-        # As `mc rb --force` does.
-        for body in (b"old", b"current"):
-            site.s3.put_object(Bucket="data", Key="flat/a", Body=body)
-        for version in site.s3.list_object_versions(Bucket="data", Prefix="flat/")["Versions"]:
-            site.s3.delete_object(Bucket="data", Key="flat/a", VersionId=version["VersionId"])
-        site.minfs("restore", "/data/flat")
-        self.assertEqual(site.minfs("cat", "/data/flat/a"), b"current")
-        site.s3.create_bucket(Bucket="plain")
+        # As `mc rb --force` does. The timeline's first page then has only versions that were current in passing.
+        for restored, count in (("/data/flat", 1), ("/data/flat/a", 1), ("/data/flat/a", 20)):
+            for body in [b"old"] * count + [b"current"]:
+                site.s3.put_object(Bucket="data", Key="flat/a", Body=body)
+            for version in site.s3.list_object_versions(Bucket="data", Prefix="flat/")["Versions"]:
+                site.s3.delete_object(Bucket="data", Key="flat/a", VersionId=version["VersionId"])
+            site.minfs("restore", restored)
+            self.assertEqual(site.minfs("cat", "/data/flat/a"), b"current")
+        site.minfs("apply", sites.saved({"buckets": {"plain": {"history_as_versions": True}}}))
         site.put("/plain/saved", "good")
         site.put("/plain/saved", "bad")
         then = site.json("log", "/plain/saved")["versions"][0]["at"]

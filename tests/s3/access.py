@@ -8,11 +8,13 @@ import http.client
 import json
 import os
 import ssl
+import tempfile
 import time
 
 from behaviour import ENDPOINT, S3, client, content, keys, main, put, refused
 from botocore.exceptions import ClientError
 from doors import STRANGER, denied, in_days, minfs, set_policy, statement
+from wait import until
 
 EVERYBODY = "http://acs.amazonaws.com/groups/global/AllUsers"
 
@@ -93,7 +95,46 @@ def test_a_link_or_a_copy_makes_nothing_else_public(bucket):
     assert keys(f"{bucket}-secret")[0] == ["a"]
 
 
+def show_history(bucket):
+    with tempfile.NamedTemporaryFile("w") as file:
+        print(json.dumps({"buckets": {bucket: {"history_as_versions": True}}}), file=file, flush=True)
+        minfs("apply", file.name)
+    until("the gateway knows the setting", lambda: is_history_shown(bucket))
+
+
+def is_history_shown(bucket):
+    put(bucket, "probe", "probe")
+    count = len(S3.list_object_versions(Bucket=bucket, Prefix="probe")["Versions"])
+    minfs("rm", "--forever", f"/{bucket}/probe")
+    return count > 1
+
+
+def test_a_bucket_can_show_its_history_as_versions(bucket):
+    show_history(bucket)
+    put(bucket, "k", body=b"1")
+    put(bucket, "k", body=b"2")
+    listed = S3.list_object_versions(Bucket=bucket)["Versions"]
+    assert [content(bucket, "k", VersionId=one["VersionId"]) for one in listed] == [b"2", b"1"]
+    assert listed[0]["VersionId"] == "null"
+    S3.delete_object(Bucket=bucket, Key="k")
+    marker = S3.list_object_versions(Bucket=bucket)["DeleteMarkers"][0]
+    S3.delete_object(Bucket=bucket, Key="k", VersionId=marker["VersionId"])
+    assert content(bucket, "k") == b"2"
+
+
+def test_a_deletion_is_taken_back_after_its_directory_has_gone(bucket):
+    show_history(bucket)
+    for top, others in (("gone", []), ("made-again", ["made-again/d/other"])):
+        put(bucket, f"{top}/d/k", body=b"1")
+        S3.delete_object(Bucket=bucket, Key=f"{top}/d/k")
+        put(bucket, *others)
+        [marker] = S3.list_object_versions(Bucket=bucket, Prefix=top)["DeleteMarkers"]
+        S3.delete_object(Bucket=bucket, Key=marker["Key"], VersionId=marker["VersionId"])
+        assert content(bucket, f"{top}/d/k") == b"1"
+
+
 def test_what_is_deleted_without_versioning_does_not_stay_public(bucket):
+    show_history(bucket)
     for key in ("deleted", "kept", "kept", "later"):
         S3.put_object(Bucket=bucket, Key=key, Body=b"content", ACL="public-read")
     S3.delete_object(Bucket=bucket, Key="deleted")

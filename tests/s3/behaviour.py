@@ -519,27 +519,14 @@ def test_each_copy_is_one_version(bucket):
     assert len(listed) == 8 and set(listed) == copies, f"{listed} {copies}"
 
 
-def test_a_bucket_without_versions_has_a_past(bucket):
+def test_a_bucket_without_versioning_has_one_version_of_each_object(bucket):
     answer = S3.put_object(Bucket=bucket, Key="k", Body=b"1")
     assert "VersionId" not in answer and "Status" not in S3.get_bucket_versioning(Bucket=bucket)
-    put(bucket, "k", body=b"2")
-    listed = S3.list_object_versions(Bucket=bucket)["Versions"]
-    assert [content(bucket, "k", VersionId=one["VersionId"]) for one in listed] == [b"2", b"1"]
-    assert listed[0]["VersionId"] == "null"
-    S3.delete_object(Bucket=bucket, Key="k")
-    marker = S3.list_object_versions(Bucket=bucket)["DeleteMarkers"][0]
-    S3.delete_object(Bucket=bucket, Key="k", VersionId=marker["VersionId"])
-    assert content(bucket, "k") == b"2"
-
-
-def test_a_deletion_is_taken_back_after_its_directory_has_gone(bucket):
-    for top, others in (("gone", []), ("made-again", ["made-again/d/other"])):
-        put(bucket, f"{top}/d/k", body=b"1")
-        S3.delete_object(Bucket=bucket, Key=f"{top}/d/k")
-        put(bucket, *others)
-        [marker] = S3.list_object_versions(Bucket=bucket, Prefix=top)["DeleteMarkers"]
-        S3.delete_object(Bucket=bucket, Key=marker["Key"], VersionId=marker["VersionId"])
-        assert content(bucket, f"{top}/d/k") == b"1"
+    put(bucket, "k", "gone", body=b"2")
+    S3.delete_object(Bucket=bucket, Key="gone")
+    listed = S3.list_object_versions(Bucket=bucket)
+    assert [(one["Key"], one["VersionId"], one["IsLatest"]) for one in listed["Versions"]] == [("k", "null", True)]
+    assert "DeleteMarkers" not in listed and content(bucket, "k", VersionId="null") == b"2"
 
 
 def test_a_bucket_is_empty_when_all_listed_versions_are_deleted(bucket):
@@ -551,7 +538,7 @@ def test_a_bucket_is_empty_when_all_listed_versions_are_deleted(bucket):
         for key in ("gone", "e/gone", "gone-folder/"):
             S3.delete_object(Bucket=bucket, Key=key)
         listed = S3.list_object_versions(Bucket=bucket)
-        for one in (listed["Versions"] + listed["DeleteMarkers"])[::order]:
+        for one in (listed["Versions"] + listed.get("DeleteMarkers", []))[::order]:
             S3.delete_object(Bucket=bucket, Key=one["Key"], VersionId=one["VersionId"])
         assert keys(bucket) == ([], []), (versions, order, keys(bucket))
         S3.delete_bucket(Bucket=bucket)

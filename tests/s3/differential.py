@@ -267,7 +267,6 @@ class Side:
         self.s3, self.is_peer = client, is_peer
         self.bucket = f"differential-{uuid.uuid4().hex}"
         self.s3.create_bucket(Bucket=self.bucket)
-        self.has_versioning = False
         self.ids = {}  # by step and key
         self.plain_etags = {}
 
@@ -282,7 +281,6 @@ class Side:
             if step.call == "head_object":  # moto names a marker only here
                 found["DeleteMarker"] = response["HTTPHeaders"].get("x-amz-delete-marker")
             return found
-        self.has_versioning |= step.call == "put_bucket_versioning"
         if step.call in ("pages", "stranger"):
             return answer
         if step.call == "delete_objects":
@@ -392,9 +390,6 @@ class Side:
                 return {"error": f"page {number} is too long, or the list does not end"}
             for name, entries in found.items():
                 entries += [self.entry(one) for one in page.get(name, [])]
-        if of == "list_object_versions" and not self.has_versioning:
-            # The gateway lists the past of such a bucket, too.
-            return [one for one in found["Versions"] if one["IsLatest"]]
         return {name: entries for name, entries in found.items() if entries}
 
     def entry(self, listed):

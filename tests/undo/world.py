@@ -4,6 +4,7 @@ import os
 import random
 from posixpath import dirname
 
+import servers
 from doors import place
 from oracle import FOLDER, Entry, Oracle, State, content_of, is_within, require
 
@@ -32,6 +33,9 @@ class World:
         self.has_versioning = seed % 4 == 0
         if self.has_versioning:
             self.anybody().s3.call("put_bucket_versioning", BUCKET, VersioningConfiguration={"Status": "Enabled"})
+        else:
+            setup = servers.local_tree({"setup.yaml": f"buckets: {{{BUCKET[1:]}: {{history_as_versions: true}}}}"})
+            office.server.minfs("apply", setup / "setup.yaml")
         self.record("create the bucket" + " with versioning" * self.has_versioning)
 
     @property

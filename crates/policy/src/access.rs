@@ -102,6 +102,9 @@ pub struct AccessDocument {
     /// The ways in which the bucket behaves as in MinIO.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub like_minio: BTreeSet<Quirk>,
+    /// Whether S3 shows the history as versions while the bucket has never had versioning.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub history_as_versions: bool,
     /// The keys and folders that were made private, each with an increasing number (its epoch). An object ACL at such a
     /// location loses its public grants if it was set in an earlier epoch. So making a folder private does not rewrite
     /// its objects.

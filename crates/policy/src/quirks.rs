@@ -14,17 +14,16 @@ pub enum Quirk {
     DropLeadingSlash,
     /// The bucket policy applies only to unsigned requests, and what it says about an object includes its versions.
     AnonymousPolicy,
-    /// Without versioning, S3 does not show the history as versions.
+    /// Has no effect. Buckets that were imported by 0.7.0 or earlier have it in their stored settings.
     HideHistory,
 }
 
 impl Quirk {
     /// All quirks, which a bucket from MinIO has.
-    pub const ALL: [Quirk; 5] = [
+    pub const ALL: [Quirk; 4] = [
         Quirk::IgnoreAcls,
         Quirk::AllowAnyOrigin,
         Quirk::DropLeadingSlash,
         Quirk::AnonymousPolicy,
-        Quirk::HideHistory,
     ];
 }

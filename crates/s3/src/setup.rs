@@ -264,13 +264,32 @@ impl Present<'_> {
     /// # Errors
     /// Fails if the bucket's access settings cannot be read.
     pub fn like_minio(&self, quirks: &BTreeSet<Quirk>) -> Result<Option<(Step, Node)>, String> {
-        let mut stored = self.stored_access()?;
-        if stored.like_minio == *quirks {
+        let what = format!("set like_minio to {}", serde_json::json!(quirks));
+        self.change_access(what, |stored| stored.like_minio.clone_from(quirks))
+    }
+
+    /// Returns the step that turns the setting `history_as_versions` on or off, as [`Present::like_minio`] does.
+    ///
+    /// # Errors
+    /// Fails if the bucket's access settings cannot be read.
+    pub fn history_as_versions(&self, is_on: bool) -> Result<Option<(Step, Node)>, String> {
+        let what = format!("set history_as_versions to {is_on}");
+        self.change_access(what, |stored| stored.history_as_versions = is_on)
+    }
+
+    fn change_access(
+        &self,
+        what: String,
+        change: impl FnOnce(&mut AccessDocument),
+    ) -> Result<Option<(Step, Node)>, String> {
+        let before = self.stored_access()?;
+        let mut stored = before.clone();
+        change(&mut stored);
+        if stored == before {
             return Ok(None);
         }
-        stored.like_minio.clone_from(quirks);
         let step = Step {
-            what: format!("set like_minio to {}", serde_json::json!(quirks)),
+            what,
             prunes: false,
             operations: vec![access::configuration(self.path, &stored)],
         };

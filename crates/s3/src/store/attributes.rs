@@ -103,6 +103,9 @@ pub struct Described {
     /// The ways in which a bucket behaves as in MinIO.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub like_minio: BTreeSet<Quirk>,
+    /// Whether a bucket without versioning shows its history as versions.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub history_as_versions: bool,
 }
 
 impl Described {
@@ -118,6 +121,7 @@ impl Described {
             metadata: attributes.metadata,
             tags: attributes.tags,
             like_minio: access.like_minio,
+            history_as_versions: access.history_as_versions,
         }
     }
 

@@ -22,8 +22,9 @@
 //! suspended, each new object or delete marker replaces the version `null`. So the gateway first resolves an id to its
 //! stamp, and then uses only the stamp.
 //!
-//! A bucket that never had versioning shows its ordinary history as versions, with `null` as the current object. Those
-//! versions expire with the history, and a bucket policy never gives access to them.
+//! A bucket that never had versioning has only the current objects, with the id `null`. With the setting
+//! `history_as_versions`, it also shows its ordinary history as versions. Those versions expire with the history, and a
+//! bucket policy never gives access to them.
 //!
 //! The trade-off is that versions belong to their directory: renaming a directory outside of S3 moves its versions too,
 //! even out of the bucket.

@@ -67,6 +67,7 @@ struct BucketEntry {
     policy_file: Option<PathBuf>,
     notifications: Option<Vec<Notification>>,
     like_minio: Option<Untyped>,
+    history_as_versions: Option<bool>,
 }
 
 #[derive(Default, Deserialize)]
@@ -117,6 +118,7 @@ pub(super) struct Directory {
     pub(super) keep: Option<Keep>,
     pub(super) bucket: Option<Wanted>,
     pub(super) like_minio: Option<BTreeSet<Quirk>>,
+    pub(super) history_as_versions: Option<bool>,
     /// The error from reading the bucket's lifecycle rules, if any. A server with `--apply` reports the error and
     /// starts anyway.
     pub(super) unreadable_rules: Option<String>,
@@ -145,6 +147,7 @@ impl Directory {
                 .transpose()?,
             bucket,
             like_minio: None,
+            history_as_versions: None,
             unreadable_rules: None,
             unreadable_policy: None,
         })
@@ -341,6 +344,7 @@ fn bucket(path: &Path, document: &Document, name: &str, entry: BucketEntry) -> R
     };
     Ok(Directory {
         like_minio: entry.like_minio.map(value_of).map(quirks).transpose()?,
+        history_as_versions: entry.history_as_versions,
         unreadable_rules: lifecycle.err(),
         unreadable_policy: policy.err(),
         ..Directory::new(entry.quota, entry.quota_files, entry.retention, Some(wanted))?

@@ -245,6 +245,18 @@ fn of_directory(
         node: changed.as_ref().unwrap_or(node),
         ..present
     };
+    let history = wanted
+        .history_as_versions
+        .map(|it| present.history_as_versions(it));
+    let (history, changed) = match history.transpose() {
+        Ok(step) => step.flatten().unzip(),
+        Err(why) => return (steps, Err((why, false))),
+    };
+    steps.extend(history.map(|it| step(it.what, it.prunes, it.operations)));
+    let present = Present {
+        node: changed.as_ref().unwrap_or(present.node),
+        ..present
+    };
     let Some(bucket) = &wanted.bucket else {
         return (steps, Ok(()));
     };

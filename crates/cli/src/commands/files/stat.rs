@@ -166,6 +166,9 @@ fn print_stat(
     if !s3.like_minio.is_empty() {
         field("s3", format!("like_minio={}", json!(s3.like_minio)));
     }
+    if s3.history_as_versions {
+        field("s3", "history_as_versions=true".to_owned());
+    }
     if let Some(etag) = s3.etag {
         field("etag", etag);
     }

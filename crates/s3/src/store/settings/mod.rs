@@ -11,7 +11,6 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::policy::access::Access;
-use crate::policy::quirks::Quirk;
 use crate::store::settings::packed_rules::PackedRules;
 use crate::store::settings::rules::RawRules;
 
@@ -83,7 +82,7 @@ impl Versioning {
 impl BucketSettings {
     /// Returns whether S3 shows only the current objects, and not the history as their versions.
     pub(crate) fn hides_history(&self) -> bool {
-        self.versioning == Versioning::Never && self.access.stored.has(Quirk::HideHistory)
+        self.versioning == Versioning::Never && !self.access.stored.history_as_versions
     }
 
     pub(crate) fn of(node: &Node) -> Self {
