@@ -208,6 +208,16 @@ class Restores(unittest.TestCase):
         site.minfs("restore", "/data")
         self.assertEqual([it["Key"] for it in site.s3.list_objects_v2(Bucket="data")["Contents"]], keys)
 
+    def test_an_emptied_prefix_comes_back_in_a_bucket_with_versioning(self):
+        site = self.start("--bucket", "data")
+        site.s3.put_bucket_versioning(Bucket="data", VersioningConfiguration={"Status": "Enabled"})
+        keys = ["set/a", "set/sub/b"]
+        for key in keys:
+            site.s3.put_object(Bucket="data", Key=key, Body=b"x")
+        site.s3.delete_objects(Bucket="data", Delete={"Objects": [{"Key": key} for key in keys]})
+        site.minfs("restore", "/data/set")
+        self.assertEqual([it["Key"] for it in site.s3.list_objects_v2(Bucket="data")["Contents"]], keys)
+
     def test_erasing_a_restored_copy_leaves_the_original_and_its_snapshot(self):
         site = self.start()
         site.minfs("mkdir", "-p", "/top/sub")

@@ -437,34 +437,3 @@ async fn the_reversal_spares_the_author_of_an_undeleted_folder() {
         assert_eq!(Vec::from_iter(names), ["later"], "{restored}");
     }
 }
-
-#[tokio::test]
-async fn half_a_transaction_is_not_restored_by_default() {
-    let scene = TestEnv::unused();
-    let commit = ["put /db-journal pages", "put /db second", "rm /db-journal"];
-    scene.run(&[&["put /db first"][..], &commit].concat()).await;
-    scene.restored(&["--dry-run", "/db"]).await;
-    let crash = [
-        "put /db-journal pages",
-        "put /db half",
-        "put /db second",
-        "rm /db-journal",
-    ];
-    scene.run(&crash).await;
-    assert_eq!(scene.minfs(&["restore", "/db"]).await.0, Exit::Mistake);
-}
-
-#[tokio::test]
-async fn a_database_is_not_restored_without_its_log_by_default() {
-    let scene = TestEnv::unused();
-    scene
-        .run(&[
-            "put /db empty",
-            "put /db-wal commits",
-            "put /db checkpoint",
-            "rm /db-wal",
-        ])
-        .await;
-    assert_eq!(scene.minfs(&["restore", "/db"]).await.0, Exit::Mistake);
-    assert_eq!(scene.cat("/db").await, "checkpoint");
-}

@@ -127,17 +127,22 @@ impl Stay {
         self.end.as_ref().map_or(u64::MAX, |(until, ..)| *until)
     }
 
-    /// Returns whether this is an older S3 version that was current only between two deletions, as when a tool removes a
-    /// bucket version by version. Nobody has written it then. `before` is the previous stay at its path.
-    fn is_passing(&self, before: Option<&Stay>) -> bool {
+    /// Returns whether this is an older S3 version that became current because the newer one was deleted. `before` is the
+    /// previous stay at its path.
+    fn has_returned(&self, before: Option<&Stay>) -> bool {
         let goes_on = |before: &Stay| (before.until(), before.stored) == (self.since, self.stored);
-        let has_returned = !self.is_folder
+        !self.is_folder
             && !self.was_moved
             && self.version == self.since
             && self.stored < self.since
-            && !before.is_some_and(goes_on);
+            && !before.is_some_and(goes_on)
+    }
+
+    /// Returns whether this is an older S3 version that was current only between two deletions, as when a tool removes a
+    /// bucket version by version. Nobody has written it then.
+    fn is_passing(&self, before: Option<&Stay>) -> bool {
         let ms = |stamp| Moment::of_change(stamp).unix_ms();
-        has_returned
+        self.has_returned(before)
             && matches!(self.end, Some((until, Change::Deleted, _)) if ms(until) - ms(self.since) < PASSING_MS)
     }
 
@@ -244,6 +249,18 @@ impl Changes {
         // The folders that were made for such a version begin at the same stamp.
         self.stays.retain(|stay| !passing.contains(&stay.since));
         self
+    }
+
+    /// If some files are [older S3 versions](Stay::has_returned) at the moment `at`, returns the last moment that has
+    /// the newer ones.
+    pub(super) fn before_returns(&self, at: Moment) -> Option<Moment> {
+        let of_path = |stays: &[Stay]| {
+            let is_then = |stay: &Stay| (stay.since..stay.until()).contains(&at.number());
+            let then = stays.iter().position(is_then)?;
+            let written = (0..=then).rfind(|index| !stays[*index].has_returned(stays[..*index].last()))?;
+            (stays[written].stored > stays[then].stored).then(|| stays[written].until() - 1)
+        };
+        self.paths().filter_map(of_path).min().map(Moment::of_change)
     }
 
     /// Returns the stays of each path.
@@ -478,6 +495,15 @@ pub(super) mod tests {
                 (1, "anna", 2, 0, 1)
             ]
         );
+    }
+
+    #[test]
+    fn the_newer_version_of_a_returned_one_is_found() {
+        let mut changes = history(&["/a 10 a 20 a", "/a 20 a 30 a", "/a 30 a 99000 a"]);
+        let at = Moment::of_change(stamp(98000));
+        assert_eq!(changes.before_returns(at), None);
+        changes.stays[2].stored = stamp(10);
+        assert_eq!(changes.before_returns(at), Some(Moment::of_change(stamp(30) - 1)));
     }
 
     #[test]

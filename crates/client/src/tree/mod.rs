@@ -60,6 +60,7 @@ mod readable;
 mod restore;
 mod run;
 mod selection;
+mod sqlite;
 mod walk;
 
 use std::sync::Arc;

@@ -2,8 +2,9 @@
 //!
 //! Each request changes many entries, and addresses them by the inode of their directory, so that the servers need not
 //! resolve full paths. `send` makes the requests. `parents` contains the first step of a restore, `finish` and `links` the last steps of a real run,
-//! and `preview` the checks that a preview makes.
+//! and `preview` the checks that a preview makes. `databases` keeps a database and its log in step.
 
+mod databases;
 mod finish;
 mod links;
 mod parents;
@@ -351,6 +352,8 @@ impl Run<'_> {
             if folder.is_whole {
                 step.action = Action::Keep;
                 step.is_only_reported = true;
+            } else if let Some(database) = super::sqlite::database_of(&step.to.path) {
+                step.action = Box::pin(self.action_for_log(&step, database)).await;
             }
             self.add(step).await;
         }

@@ -4,7 +4,8 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use askama::Template;
-use minfs_client::tree::{Action, Mode, Pair, Step, Summary, is_folder};
+use minfs_client::Error;
+use minfs_client::tree::{Action, Mode, Pair, Restore, Step, Summary, is_folder};
 use minfs_s3::exposure::Exposure;
 
 use super::edit::has_history;
@@ -70,6 +71,18 @@ pub(super) async fn foresee(
     Ok((summary.await?, exposure))
 }
 
+/// Refuses what `minfs restore` refuses: a database without its log or its journal.
+async fn check_database(visit: &Visit, place: &PageLocation) -> Result<()> {
+    let mut restore = Restore::new(place.path.as_str());
+    restore.at = Some(place.at);
+    restore.in_place = true;
+    match restore.prepare(visit.client()).await {
+        Err(refusal @ Error::FailedPrecondition(_)) => Err(refusal.into()),
+        // The restore's own plan reports all other errors.
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
 /// Returns a hash of what `step` deletes, or 0 if it deletes nothing. The XOR over all steps shows whether the restore
 /// still deletes the same entries as its preview.
 fn digest_of_delete(step: &Step) -> u64 {
@@ -92,6 +105,7 @@ const PREVIEWED: Mode = Mode::Restore {
 pub(crate) async fn preview(visit: &Visit) -> Result<Response> {
     let client = visit.client();
     let place = visit.params().past_place(visit.client()).await?;
+    check_database(visit, &place).await?;
     let mut lines = Vec::new();
     let mut unlisted = 0;
     let mut deletes = 0;
@@ -129,6 +143,7 @@ pub(crate) async fn preview(visit: &Visit) -> Result<Response> {
 pub(crate) async fn restore(visit: &Visit) -> Result<Response> {
     let client = visit.client();
     let place = visit.params().past_place(visit.client()).await?;
+    check_database(visit, &place).await?;
     let before = match place.present().find(client).await? {
         Some(_) if has_history(client).await? => Some(client.present_moment(place.path.as_str()).await?),
         Some(_) | None => None,

@@ -259,10 +259,6 @@ impl Report<'_> {
             "comes back without the older S3 versions that were deleted by their ids, if there were any",
         );
         add(
-            &mut self.prepared.database_log.iter(),
-            "belongs to this database, but is not restored with it: close the database, and restore their folder",
-        );
-        add(
             &mut self.summary.with_other_access.iter(),
             "has other access settings than at its deletion, which also apply to the older versions of its objects",
         );

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, TryFutureExt};
+use minfs_proto::objects::object_keys::IMPLICIT;
 use minfs_proto::v1::{Restored, Version};
 
 pub use self::by_user::Spared;
@@ -56,7 +57,7 @@ pub struct Restore {
 /// Another moment that the user may have meant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Alternative {
-    /// The file had other content before.
+    /// The file, or a file in the folder, had other content before.
     EarlierContent(Moment),
     /// The folder had this many more files, which were deleted before the chosen moment.
     MoreFiles(u64, Moment),
@@ -84,8 +85,6 @@ pub struct Prepared {
     pub is_open_ended: bool,
     /// Another moment that the user may have meant.
     pub alternative: Option<Alternative>,
-    /// The write-ahead log that SQLite keeps or has kept beside the file. The file alone then lacks the last commits.
-    pub database_log: Option<String>,
     /// The paths that keep the change of another user than [`Restore::by`].
     pub spared: Vec<Spared>,
     restore: Restore,
@@ -118,8 +117,8 @@ impl Restore {
     ///
     /// # Errors
     /// Returns [`Error::NotFound`] if the history has nothing to bring back, and [`Error::AlreadyExists`] if a directory is
-    /// in the way, or another entry at the place of a copy. Returns [`Error::FailedPrecondition`] if the default moment has
-    /// half a database.
+    /// in the way, or another entry at the place of a copy. Returns [`Error::FailedPrecondition`] if the file is an SQLite
+    /// database that would be wrong without its log or its journal.
     pub fn prepare<'a>(&'a self, client: &Client) -> BoxFuture<'a, Result<Prepared>> {
         let client = client.at(Moment::PRESENT);
         Box::pin(async move {
@@ -129,7 +128,7 @@ impl Restore {
             };
             let to = self.destination();
             prepared.now = prepared.client.find(to).await?;
-            let may_change = self.in_place || self.only_missing || self.by.is_some();
+            let may_change = self.in_place || prepared.restore.only_missing || self.by.is_some();
             if let Some(now) = prepared.now.as_ref().filter(|_| !may_change)
                 && (self.is_copy() || is_folder(&prepared.then) || is_folder(now))
             {
@@ -156,7 +155,6 @@ impl Restore {
             from_other_moments: 0,
             is_open_ended: false,
             alternative: None,
-            database_log: None,
             spared: Vec::new(),
             restore: self.clone(),
             client,
@@ -189,7 +187,7 @@ impl Restore {
             Choice::Saves(_) if timeline.get(1).is_some_and(|it| it.by_restore) => false,
             Choice::Saves(saves) => saves.iter().any(|save| is_other_save(save, &timeline[0])),
             Choice::Last(last) => !last.is_former && last.node.as_ref().is_some_and(|it| !is_folder(it)),
-            Choice::Directory => !is_copy,
+            Choice::Directory => !is_copy && !timeline[0].node.as_ref().is_some_and(is_implicit),
             Choice::Hidden => true,
             Choice::Nothing => false,
         };
@@ -219,12 +217,31 @@ impl Restore {
                 }
                 Ok(prepared)
             }
-            Choice::Directory => Err(Error::AlreadyExists(format!(
-                "the directory {path} itself was not deleted, so choose a moment with --at, and add --in-place"
-            ))),
+            Choice::Directory => self.of_emptied_prefix(client, timeline).await?.ok_or_else(|| {
+                Error::AlreadyExists(format!(
+                    "the directory {path} itself was not deleted, so choose a moment with --at, and add --in-place"
+                ))
+            }),
             Choice::Hidden => Err(hidden(path)),
             Choice::Nothing => Err(Error::NotFound(format!("nothing was deleted: {path}"))),
         }
+    }
+
+    /// Treats a folder as deleted if S3 has made it only for its objects, and they are gone. In a bucket with versioning,
+    /// such a folder stays.
+    async fn of_emptied_prefix(&self, client: Client, timeline: Vec<Version>) -> Result<Option<Prepared>> {
+        let present = timeline.first().and_then(|version| version.node.clone());
+        let Some(present) = present.filter(is_implicit) else {
+            return Ok(None);
+        };
+        let path = TreePath::from(self.path.as_str());
+        if has_files(&client, path.clone()).await? {
+            return Ok(None);
+        }
+        let mut prepared = self.prepared(client, Moment::PRESENT, path, present);
+        prepared.restore.only_missing = !self.is_copy();
+        prepared.look_below(timeline).await?;
+        Ok((prepared.at != Moment::PRESENT).then_some(prepared))
     }
 
     /// Takes the first of `saves` whose content differs from that of the first version of `timeline`.
@@ -286,6 +303,10 @@ impl Restore {
     }
 }
 
+fn is_implicit(folder: &Node) -> bool {
+    folder.extended.contains_key(IMPLICIT)
+}
+
 /// Returns whether `save` has content, and surely not that of `version`.
 fn is_other_save(save: &Version, version: &Version) -> bool {
     let nodes = save.node.as_ref().zip(version.node.as_ref());
@@ -320,7 +341,8 @@ impl Prepared {
             }
             return Ok(());
         }
-        let Some(refill) = refill(&changes.await?) else {
+        let changes = changes.await?;
+        let Some(refill) = refill(&changes) else {
             return Ok(());
         };
         let to = self.restore.destination().trim_end_matches('/');
@@ -331,9 +353,13 @@ impl Prepared {
             .iter()
             .map(|path| format!("{to}{path}"))
             .collect();
-        self.alternative = refill
+        let left_out = refill
             .left_out
             .map(|(count, at)| Alternative::MoreFiles(count, at));
+        self.alternative = changes
+            .before_returns(self.at)
+            .map(Alternative::EarlierContent)
+            .or(left_out);
         self.from_other_moments = refill.added.values().map(|selection| selection.0.len()).sum();
         self.others = refill.added;
         Ok(())

@@ -6,9 +6,10 @@ use std::collections::{BTreeMap, HashSet};
 
 use minfs_proto::v1::{Change, Version};
 
-use crate::tree::changes::{Changes, Effect, Event, is_pause};
+use crate::tree::changes::{Changes, Effect, Event, Stay, is_pause};
 use crate::tree::listing::has_same_bytes;
 use crate::tree::selection::{Selected, Selection};
+use crate::tree::sqlite::database_of;
 use crate::{Kind, Moment, Node};
 
 /// The names of files that a file manager writes by itself, also into a folder that it is deleting.
@@ -16,6 +17,9 @@ const LITTER: [&str; 4] = [".DS_Store", "Thumbs.db", "desktop.ini", ".directory"
 
 /// The endings of files that a program removes as the last step of a write. If one came back, it could undo that write.
 const JOURNALS: [&str; 3] = ["-journal", "-wal", "-shm"];
+
+/// A commit deletes its journal within this many milliseconds after it has written the database.
+const COMMIT_MS: i64 = 1000;
 
 /// The endings of locks and scratch files. Lasting files such as `Cargo.lock` have them, too, so a file counts as temporary
 /// only if the burst that has deleted it has also created it.
@@ -218,6 +222,18 @@ fn burst_before(events: &[Event]) -> Option<Moment> {
         .map(|first| first.at)
 }
 
+/// Returns whether a log or a journal was deleted well after the last write of its database. Then no commit has deleted it,
+/// and the database may need it.
+fn has_outlived_its_commit(changes: &Changes, journal: &Stay) -> bool {
+    let ms = |stamp| Moment::of_change(stamp).unix_ms();
+    let Some(database) = database_of(&journal.path) else {
+        return false;
+    };
+    let end = changes.stays.partition_point(|stay| *stay.path <= *database);
+    let last = changes.stays[..end].last().filter(|stay| stay.path == database);
+    last.is_some_and(|last| ms(journal.until()) - ms(last.stored) >= COMMIT_MS)
+}
+
 /// Decides about the files that were deleted between `began`, the moment before the last writing burst, and the refill's
 /// moment. If no pause followed that burst, it was the deletion itself.
 fn add_deleted_before(
@@ -240,7 +256,8 @@ fn add_deleted_before(
             .iter()
             .any(|stay| (stay.since..stay.until()).contains(&began.number()));
         let ends_with = |endings: &[&str]| endings.iter().any(|ending| last.path.ends_with(ending));
-        let is_temporary = ends_with(&JOURNALS) || !is_older && ends_with(&TEMPORARY);
+        let is_temporary = ends_with(&JOURNALS) && !has_outlived_its_commit(changes, last)
+            || !is_older && ends_with(&TEMPORARY);
         if until <= began.number() || until > refill.at.number() || is_inside || is_temporary {
             continue;
         }
@@ -314,6 +331,12 @@ mod tests {
         ];
         let refill = refill(&history(&lines)).unwrap();
         assert_eq!((refill.at.unix_ms(), added(&refill)), (8999, vec!["/doc"]));
+    }
+
+    #[test]
+    fn the_journal_of_a_crash_comes_back() {
+        let lines = ["/ 1 a 9001 a", "/db 20 a 9000 a", "/db-journal 10 a 1500 a"];
+        assert_eq!(added(&refill(&history(&lines)).unwrap()), ["/db-journal"]);
     }
 
     #[test]
