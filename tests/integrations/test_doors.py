@@ -101,9 +101,10 @@ class Doors(unittest.TestCase):
     def test_an_older_backup_does_not_open_what_was_closed_or_deleted(self):
         place = servers.local_tree({})
         self.s3.put_object(Bucket="files", Key="a", Body=b"text", ACL="public-read")
-        self.s3.create_bucket(Bucket="gone")
-        self.s3.put_object(Bucket="gone", Key="a", Body=b"text")
-        self.site.minfs("public", "--on", "/gone")
+        for bucket in ("gone", "renamed"):
+            self.s3.create_bucket(Bucket=bucket)
+            self.s3.put_object(Bucket=bucket, Key="a", Body=b"text")
+            self.site.minfs("public", "--on", f"/{bucket}")
         self.site.add_user("bert")
         key = self.site.add_key("bert")
         self.s3.create_bucket(Bucket="his")
@@ -121,10 +122,11 @@ class Doors(unittest.TestCase):
         self.s3.put_object_acl(Bucket="his", Key="a", ACL="private")
         self.s3.put_object_acl(Bucket="files", Key="a", ACL="private")
         self.site.minfs("rm", "-r", "/gone")
+        self.site.minfs("mv", "/renamed", "/other")
         self.site.minfs("backup", "create", place)
 
         restored = self.start("--restore", place / older)
-        self.assertEqual([self.is_public("a", bucket, restored) for bucket in ("files", "gone", "tagged")], [False] * 3)
+        self.assertEqual([self.is_public("a", bucket, restored) for bucket in ("files", "gone", "renamed", "tagged")], [False] * 4)
         bert = sites.client("s3", restored.endpoint, restored.add_key("bert"))
         self.assertEqual(sites.code_of(bert.get_object, Bucket="his", Key="a"), "AccessDenied")
         self.assertEqual(sites.code_of(bert.list_objects_v2, Bucket="gone"), "AccessDenied")

@@ -83,12 +83,20 @@ pub(super) struct Admissions {
     pub uids: BTreeMap<u32, String>,
     /// All directories. Inode numbers never repeat, so they identify a bucket in every backup.
     pub directories: BTreeSet<InodeId>,
-    /// The name and the stored access settings of each directory that has such settings.
-    pub buckets: BTreeMap<InodeId, (String, Vec<u8>)>,
+    /// The directories that have access settings.
+    pub buckets: BTreeMap<InodeId, Bucket>,
     /// The state with which each restored epoch began.
     origins: BTreeMap<String, Point>,
     /// The backup's own state, then the state from which its epoch was restored, and so on.
     ancestry: Vec<Point>,
+}
+
+/// A directory with access settings.
+pub(super) struct Bucket {
+    pub parent: InodeId,
+    pub name: String,
+    /// The stored settings.
+    pub access: Vec<u8>,
 }
 
 impl Admissions {
@@ -118,10 +126,11 @@ impl Admissions {
         } else if let Some((key, name)) = stored_entry(Index::RetiredUid, record) {
             self.uids
                 .extend(retired_uid(key).map(|uid| (uid, name.to_owned())));
-        } else if let Some((name, entry)) = stored_directory(record)? {
+        } else if let Some((parent, name, entry)) = stored_directory(record)? {
             self.directories.insert(entry.inode);
             if !entry.attributes.access.is_empty() {
-                self.buckets.insert(entry.inode, (name, entry.attributes.access));
+                let access = entry.attributes.access;
+                self.buckets.insert(entry.inode, Bucket { parent, name, access });
             }
         } else if let Some(person) = stored_person(record)? {
             self.people.insert(person.id.clone(), person);
@@ -203,7 +212,7 @@ impl Admissions {
     pub fn access_of(&self, directory: InodeId) -> &[u8] {
         self.buckets
             .get(&directory)
-            .map_or(&[][..], |(_, access)| access.as_slice())
+            .map_or(&[][..], |bucket| bucket.access.as_slice())
     }
 
     /// Returns the users who administer the root without single sign-on.

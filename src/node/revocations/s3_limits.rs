@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use minfs_policy::narrowing::{narrowed_access, without_access_by_tags, without_acls, without_public_acls};
 use minfs_proto::ids::InodeId;
 
-use super::admissions::{Admission, Admissions};
+use super::admissions::{Admission, Admissions, Bucket};
 use crate::domain::access::bucket_index::{note_settings, settings_of};
 use crate::domain::access::rights::real_path;
 use crate::domain::objects::acls::Search;
@@ -27,10 +27,11 @@ pub(super) struct S3Limits {
 
 impl S3Limits {
     /// Adds what `newest` has taken away from the restored backup `own`. A bucket that `newest` lacks gives no
-    /// access, because its last settings are not known. Neither does a policy that depends on tags, which may have changed.
+    /// access, because its last settings are not known. Neither does a renamed one, because a policy has no effect under
+    /// another name, nor a policy that depends on tags, which may have changed.
     pub fn add(&mut self, own: &Admissions, newest: &Admissions) {
         self.is_outdated = true;
-        for (inode, (name, _)) in own.buckets.iter().chain(&newest.buckets) {
+        for (inode, Bucket { name, .. }) in own.buckets.iter().chain(&newest.buckets) {
             if !own.directories.contains(inode) {
                 continue;
             }
@@ -38,7 +39,12 @@ impl S3Limits {
                 .buckets
                 .get(inode)
                 .map_or(own.access_of(*inode), |(_, access)| access.as_slice());
-            let narrowed = narrowed_access(so_far, newest.access_of(*inode));
+            let mut narrowed = narrowed_access(so_far, newest.access_of(*inode));
+            if let Some((then, now)) = own.buckets.get(inode).zip(newest.buckets.get(inode))
+                && (then.parent, &then.name) != (now.parent, &now.name)
+            {
+                narrowed = narrowed_access(narrowed.as_deref().unwrap_or(so_far), &[]).or(narrowed);
+            }
             if let Some(access) = without_access_by_tags(narrowed.as_deref().unwrap_or(so_far)).or(narrowed) {
                 self.buckets.insert(*inode, (name.clone(), access));
             }

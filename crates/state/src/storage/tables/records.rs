@@ -9,7 +9,7 @@ use std::ops::Bound;
 use heed::types::Bytes;
 use heed::{Env, RoRange, RoTxn, WithoutTls};
 use minfs_proto::cluster::state_hash::{CONTENTS, REMOVED, Record, StateHash, record_hash};
-use minfs_proto::ids::{BlockId, ServerId};
+use minfs_proto::ids::{BlockId, InodeId, ServerId};
 use minfs_proto::raft::PersonRecord;
 
 use super::access::{index_key, person_key};
@@ -249,19 +249,22 @@ pub fn stored_user((table, key, value): Record<'_>) -> Result<Option<User>, Stor
         .transpose()
 }
 
-/// Returns the name and the entry of the directory that the record describes, or `None` for any other record.
+/// Returns the parent, the name and the entry of the directory that the record describes, or `None` for any other record.
 ///
 /// # Errors
 /// The record cannot be decoded.
-pub fn stored_directory((table, key, value): Record<'_>) -> Result<Option<(String, Entry)>, StorageError> {
+pub fn stored_directory(
+    (table, key, value): Record<'_>,
+) -> Result<Option<(InodeId, String, Entry)>, StorageError> {
     if table != ENTRIES {
         return Ok(None);
     }
     match codec::decode_listed(value)? {
         codec::Listed::Other(entry) if entry.is_directory() => {
-            // The key begins with the inode of the parent.
-            let name = key.get(size_of::<u64>()..).unwrap_or_default();
-            Ok(Some((String::from_utf8_lossy(name).into_owned(), *entry)))
+            Ok(key.split_first_chunk().map(|(parent, name)| {
+                let name = String::from_utf8_lossy(name).into_owned();
+                (InodeId(u64::from_be_bytes(*parent)), name, *entry)
+            }))
         }
         codec::Listed::Other(_) | codec::Listed::File(_) => Ok(None),
     }
