@@ -131,7 +131,7 @@ class LikeMinio(unittest.TestCase):
 
     def test_tags_that_s3_refuses_stay_hidden_in_other_doors(self):
         for name in ("by-list", "by-policy"):
-            self.site.add_user(name, f"write /{name}", f"write /{name}-own")
+            key = self.site.add_user(name, f"write /{name}", f"write /{name}-own")
             deny = {"Effect": "Deny", "Principal": "*", "Action": "s3:GetObjectTagging", "Resource": f"arn:aws:s3:::{name}/*"}
             setup = {"buckets": {name: {}, f"{name}-own": {}}}
             if name == "by-policy":
@@ -154,8 +154,28 @@ class LikeMinio(unittest.TestCase):
                 self.assertTrue(done.returncode == 0 and b"salary" not in done.stdout, done)
             for command in (("cp", f"minfs:{path}", f"minfs:/{name}-own/k"), ("mv", path, f"/{name}-own/k"), ("mv", f"/{name}/d", f"/{name}-own/d")):
                 self.assertIn(b"GetObjectTagging", run(*command).stderr, command)
+            own = client("s3", self.url, key)
+            refusal = code_of(own.copy_object, Bucket=f"{name}-own", Key="k", CopySource=f"{name}/d/k")
+            self.assertEqual(refusal, "AccessDenied" if name == "by-policy" else None)
+            self.assertNotIn(b"salary", self.site.attempt("stat", f"/{name}-own/k").stdout)
             self.assertEqual([run("mv", path, f"{path}2").returncode, run("cat", f"{path}2").stdout], [0, b"x"])
             self.assertIn(b"salary", self.site.minfs("stat", f"{path}2"))
+
+    def test_a_rename_obeys_the_policy_about_tags_at_both_keys(self):
+        bucket, _ = self.bucket()
+        own = client("s3", self.url, self.site.add_user("renamer", f"write /{bucket}"))
+        deny = {"Effect": "Deny", "Principal": {"AWS": "renamer"}}
+        statements = [
+            deny | {"Action": "s3:GetObjectTagging", "Resource": f"arn:aws:s3:::{bucket}/hidden"},
+            deny | {"Action": "s3:PutObject", "Resource": f"arn:aws:s3:::{bucket}/untagged",
+                    "Condition": {"StringEquals": {"s3:RequestObjectTag/k": "v"}}},
+        ]
+        self.s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Statement": statements}))
+        for key in ("hidden", "open"):
+            self.s3.put_object(Bucket=bucket, Key=key, Tagging="k=v")
+        renames = [("hidden", "other"), ("open", "untagged"), ("open", "other")]
+        codes = [code_of(own.rename_object, Bucket=bucket, Key=new, RenameSource=old) for old, new in renames]
+        self.assertEqual(codes, ["AccessDenied", "AccessDenied", None])
 
     def test_a_limit_of_actions_outlasts_its_bucket_but_not_its_user(self):
         key = self.site.add_user("uploader", "write /later")

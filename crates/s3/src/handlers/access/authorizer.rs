@@ -163,16 +163,23 @@ impl InBucket<'_> {
     }
 
     /// Returns whether the user's `s3_actions` in this bucket lack `action`. As in MinIO, the tags of a new object count as
-    /// a part of its upload or copy.
+    /// a part of its upload, copy or rename.
     fn withholds(&self, action: Action) -> bool {
         let operation = self.authorizer.facts.operation;
         let is_of_upload = match action {
             Action::PutObjectTagging => operation != "PutObjectTagging",
-            Action::GetObjectTagging | Action::GetObjectVersionTagging => operation == "CopyObject",
+            Action::GetObjectTagging | Action::GetObjectVersionTagging => {
+                ["CopyObject", "RenameObject"].contains(&operation)
+            }
             _ => false,
         };
+        !is_of_upload && self.is_unlisted(action)
+    }
+
+    /// Returns whether the user has `s3_actions` in this bucket, and they do not name `action`.
+    pub(crate) fn is_unlisted(&self, action: Action) -> bool {
         let lacks_it = |list: &String| !list.split(' ').any(|name| name == action.name());
-        !is_of_upload && self.actions.as_ref().is_some_and(lacks_it)
+        self.actions.as_ref().is_some_and(lacks_it)
     }
 
     /// Evaluates the policy and the ACLs for one action. `object` is the object at `key`, if it has been looked up and

@@ -162,8 +162,13 @@ pub(crate) async fn copy_object(
     let (mut call, sent, lock) = new_object(&authorizer, bucket, key, &request.headers, metadata).await?;
     let of_copy = key_to_write(&call, bucket, &request.headers).await?;
     let of_source = key_of_source(&call, &request.headers)?;
-    let (to_read, source, copy_source_version_id) =
+    let (to_read, mut source, copy_source_version_id) =
         source(&authorizer, &input.copy_source, &request.headers, of_source).await?;
+    // In another bucket, the user could read the tags that her `s3_actions` hide in this one.
+    let (from, ..) = source_of(&input.copy_source)?;
+    if from != bucket && (authorizer.in_source(from).await?).is_unlisted(Action::GetObjectTagging) {
+        source.attributes.tags.clear();
+    }
     let expected = expected_by(&request.headers);
     let attributes = attributes_of_copy(&input, sent.clone(), &source)?;
     // The destination's policy decides about the tags that the copy really gets.

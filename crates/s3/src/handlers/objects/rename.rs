@@ -30,7 +30,7 @@ fn source_in(header: &str, bucket: &str) -> S3Result<String> {
 }
 
 pub(crate) async fn rename_object(
-    authorizer: Authorizer,
+    mut authorizer: Authorizer,
     request: S3Request<PutObjectInput>,
 ) -> S3Result<S3Response<PutObjectOutput>> {
     let headers = &request.headers;
@@ -45,11 +45,10 @@ pub(crate) async fn rename_object(
             "a rename has no content, and its keys do not end with a slash"
         ));
     }
-    let in_bucket = authorizer.in_bucket(bucket).await?;
     let old = Some(from.as_str());
     let new = Some(key.as_str());
     let actions = [(Action::DeleteObject, old), (Action::PutObject, new)];
-    let writer = in_bucket.allow(&actions).await?;
+    let mut writer = authorizer.in_bucket(bucket).await?.allow(&actions).await?;
     let token = text_of(headers, "x-amz-client-token");
     let renamed = token.map(|token| hex(&Md5::digest(format!("{token}\n{from}"))));
     for _ in 0..TRIES {
@@ -64,9 +63,25 @@ pub(crate) async fn rename_object(
         }
         // Require the right to read the source. Otherwise a user could read any object that they may delete, by
         // renaming it to a key that they may read.
-        let (_, source) = in_bucket
+        let in_bucket = authorizer.in_bucket(bucket).await?;
+        let (reader, source) = in_bucket
             .object(&[Action::GetObject], &from, None, Find::Attributes)
             .await?;
+        // The same holds for its tags. As in a copy, the policy also decides about them at the new key.
+        if !source.attributes.tags.is_empty() {
+            if !in_bucket
+                .also_allows(Action::GetObjectTagging, (&from, None), &reader, &source)
+                .await?
+            {
+                return Err(s3_error!(
+                    AccessDenied,
+                    "renaming an object with tags needs s3:GetObjectTagging"
+                ));
+            }
+            authorizer.facts.set_tags(&source.attributes.tags);
+            let actions = [actions[0], actions[1], (Action::PutObjectTagging, new)];
+            writer = authorizer.in_bucket(bucket).await?.allow(&actions).await?;
+        }
         check_all(headers, "x-amz-rename-source-", &source)?;
         match &there {
             Some(there) => check_all(headers, "", there)?,

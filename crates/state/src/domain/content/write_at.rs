@@ -53,8 +53,9 @@ use crate::domain::blocks::replication;
 use crate::domain::command::{AllocationPlan, Applied, Handle, Outcome, Refusal, Source, Write};
 use crate::domain::formats::WITH_STEADY_WRITES;
 use crate::domain::history::past::ChangeContext;
-use crate::domain::names::carry::{Operation, carry, remove, review_approval};
+use crate::domain::names::carry::{Operation, carry, review_approval};
 use crate::domain::names::inodes::{ResolvedHandle, Revision, resolve, revise};
+use crate::domain::state::fields::remove;
 use crate::domain::state::{
     Checksums, Entry, EntryKind, OpenWrite, Piece, Right, Stamp, Totals, UsedRun, WriteState,
 };

@@ -14,9 +14,9 @@ use crate::domain::access::rights::real_path;
 use crate::domain::command::AttributeChange;
 use crate::domain::formats::{WITH_APPROVED_ACLS, WITH_CARRIED_ATTRIBUTES};
 use crate::domain::history::past::ChangeContext;
+use crate::domain::state::fields::{fields_of, remove, without};
 use crate::domain::state::{Attributes, Entry, Right};
 use crate::domain::tables::{ReadTables, Tables};
-use crate::domain::tree::object_lock::fields_of;
 use crate::domain::tree::walk::Dentry;
 
 /// The bit of a directory's mode that gives new entries its group.
@@ -191,33 +191,6 @@ pub(crate) fn drop_false_approval<T: ReadTables>(
 pub(crate) fn drop_limited_acl(attributes: &mut Attributes) {
     if fields_of(Some(&attributes.access)).is_some_and(|fields| fields.contains_key("policy")) {
         attributes.access = without(&attributes.access, &["acl"]);
-    }
-}
-
-/// Removes the JSON `fields` from the extended attribute [`ATTRIBUTES`], and removes the extended attributes listed in
-/// `extended`.
-pub(crate) fn remove(attributes: &mut Attributes, fields: &[&str], extended: &[&str]) {
-    let all = &mut attributes.extended;
-    all.retain(|name, _| !extended.contains(&name.as_str()));
-    if let Some(json) = all.get(ATTRIBUTES) {
-        match without(json, fields) {
-            left if left.is_empty() && !json.is_empty() => all.remove(ATTRIBUTES),
-            left => all.insert(ATTRIBUTES.to_owned(), left),
-        };
-    }
-}
-
-/// Returns the JSON object `json` without `fields`, or an empty vector if no field remains. Input that is not a JSON
-/// object is returned unchanged, because S3 gateways ignore it.
-fn without(json: &Vec<u8>, fields: &[&str]) -> Vec<u8> {
-    // The remaining values are copied as raw bytes, so every release produces identical output.
-    let mut left = fields_of(Some(json)).unwrap_or_default();
-    let had = left.len();
-    left.retain(|name, _| !fields.contains(&name.as_str()));
-    match left.len() {
-        count if count == had => json.clone(),
-        0 => Vec::new(),
-        _ => serde_json::to_vec(&left).unwrap_or_default(),
     }
 }
 

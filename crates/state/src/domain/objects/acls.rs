@@ -11,10 +11,10 @@ use minfs_proto::objects::object_keys::ATTRIBUTES;
 use crate::domain::access::bucket_index::{settings_of, unsearched, with_settings};
 use crate::domain::access::rights::real_path;
 use crate::domain::names::carry::bucket_of_acl;
+use crate::domain::state::fields::fields_of;
 use crate::domain::state::{Entry, Stamp};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::buckets::arrival;
-use crate::domain::tree::object_lock::fields_of;
 use crate::domain::tree::walk::is_in_tree;
 
 /// The maximum number of entries that one step of a [`Search`] reads.

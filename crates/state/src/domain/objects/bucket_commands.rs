@@ -15,13 +15,14 @@ use crate::domain::formats::WITH_INTERIM_VERSIONS;
 use crate::domain::history::past::{ChangeContext, keep_as_it_was};
 use crate::domain::history::read_versions::{RecordKind, VersionRecord, has_roles};
 use crate::domain::names::namespace::set_attributes_of;
+use crate::domain::state::fields::fields_of;
 use crate::domain::state::{
     BucketLock, Change, Entry, LockTime, ObjectLock, PastEntry, Period, RetentionMode, Right, Role, Stamp,
     Tenure,
 };
 use crate::domain::tables::Tables;
 use crate::domain::tree::buckets::Versioning;
-use crate::domain::tree::object_lock::{date_after, end_at, fields_of, note_lock, now, start_clock};
+use crate::domain::tree::object_lock::{date_after, end_at, note_lock, now, start_clock};
 use crate::domain::tree::walk::{Dentry, LastLink, allowed, place_of};
 
 /// Sets the policy and ACL of a bucket, or enables its object lock. `tenure` comes from the command, and starts the

@@ -14,6 +14,7 @@ use minfs_proto::objects::object_keys;
 mod blocks;
 mod corrections;
 mod data_server;
+pub(crate) mod fields;
 mod limits;
 mod mounts;
 mod object_lock;

@@ -11,17 +11,15 @@
 //! - [`Directory::locked_until`] is never earlier than the end of any lock below the directory.
 //! - A retention ends only when its date has passed and the [`LockClock`] has run for the retention's whole duration.
 
-use std::collections::BTreeMap;
-
 use chrono::{DateTime, Months};
 use minfs_proto::errors::refusals;
 use minfs_proto::ids::InodeId;
 use minfs_proto::objects::object_keys::{APPROVED_ACL, ATTRIBUTES, CHANGING_FIELDS};
-use serde_json::value::RawValue;
 
 use super::buckets::bucket_of;
 use crate::domain::command::{Refusal, Target};
 use crate::domain::formats::{WITH_APPROVED_ACLS, WITH_DELETES_IN_LOCKED_BUCKETS, WITH_RETENTION_ON_MOVES};
+use crate::domain::state::fields::fields_of;
 use crate::domain::state::{
     Attributes, BucketLock, Counters, Directory, Entry, LockClock, LockTime, ObjectLock, Period, Stamp,
     Tenure,
@@ -301,12 +299,6 @@ pub fn any_locked<T: ReadTables>(
         }
     }
     Ok(false)
-}
-
-/// Parses a value of the extended attribute [`ATTRIBUTES`] into its fields, each as raw JSON. Returns `None` if the
-/// value is not a JSON object.
-pub(crate) fn fields_of(json: Option<&Vec<u8>>) -> Option<BTreeMap<String, Box<RawValue>>> {
-    json.map_or(Some(BTreeMap::new()), |json| serde_json::from_slice(json).ok())
 }
 
 /// Returns whether `old` and `new` have the same S3 metadata, ignoring the fields that may change under a lock. The

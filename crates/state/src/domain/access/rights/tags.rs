@@ -7,10 +7,9 @@ use minfs_proto::objects::object_keys::ATTRIBUTES;
 use super::Access;
 use super::denials::Reach;
 use crate::domain::command::Refusal;
-use crate::domain::names::carry::remove;
 use crate::domain::state::Entry;
+use crate::domain::state::fields::{fields_of, remove};
 use crate::domain::tables::ReadTables;
-use crate::domain::tree::object_lock::fields_of;
 
 /// The field of [`ATTRIBUTES`] that has the tags.
 const FIELD: &str = "tags";
