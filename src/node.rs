@@ -22,6 +22,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
+use crate::actors::gateway::messages::GetLocalServer;
 use crate::actors::gateway::{self, GatewayActor, MembershipClient};
 use crate::actors::proposer::Proposer;
 use crate::actors::raft_node::copies::{CopyCheck, Moves};
@@ -54,6 +55,7 @@ mod new_site;
 pub mod recover;
 pub mod restore;
 pub(crate) mod revocations;
+mod threads;
 
 use self::actors::{Actors, max_waiting};
 use self::core::{Core, Listeners, listen, lock_data_dir};
@@ -248,6 +250,11 @@ impl Node {
     /// Returns a handle for reading this node's copy of the metadata.
     pub fn state(&self) -> StateReader {
         self.state.clone()
+    }
+
+    /// Returns this node's gRPC services for a client in this process, or `None` if the node does not serve.
+    pub async fn local_server(&self) -> Option<minfs_client::LocalMetaServer> {
+        self.gateway.send(GetLocalServer).await.ok()?
     }
 
     /// Returns a handle for proposing maintenance commands, which works while this node is the leader.
@@ -476,6 +483,7 @@ fn start_tasks(
         raft_node.clone(),
         core.channels.clone(),
         core.members.clone(),
+        core.alone.clone(),
         silence,
     );
     let former_keys = former_keys::carry_over(core, raft_node.clone().recipient());

@@ -269,6 +269,7 @@ async fn serve_single(
             .into(),
         ..Condition::default()
     };
+    client.call_directly(meta_server.local.clone());
     let client = client.with_local(data_server.shortcut());
     let until = async {
         tokio::select! {

@@ -7,12 +7,12 @@ use std::time::Duration;
 use actix::prelude::*;
 use minfs_client::{Client, Options, Source};
 use minfs_daemon::settings::addresses;
-use minfs_security::Tls;
 use minfs_security::transport::old_clients::OldClients;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 
 use super::core::Core;
+use super::threads;
 use crate::actors::auditor::AuditorActor;
 use crate::actors::data_servers::allocation::AllocationPlanner;
 use crate::actors::data_servers::{DataServersActor, DataServersSettings};
@@ -104,7 +104,8 @@ impl Actors {
             leadership,
             members: core.members.subscribe(),
             membership,
-            raft_node: RaftNodeClient::new(&raft_node),
+            raft_node: RaftNodeClient::new(&raft_node)
+                .with_facts(core.alone.subscribe(), core.format.clone()),
             store: StoreClient::new(core.store.clone().recipient()),
             registry: RegistryClient::new(&data_servers),
             scheduler: SchedulerClient::new(&scheduler),
@@ -191,6 +192,17 @@ fn start_delivery_and_sealer(
 ) {
     let state = core.reader.clone();
     let tickets = core.tickets.clone();
+    let client = connect(core);
+    let propose = raft_node.clone().recipient();
+    let make = async move || Some(DeliveryActor::new(state, tickets, client.await?, propose));
+    match threads::start_actor(&core.settings.config, "delivery", make) {
+        Ok(delivery) => raft_node.do_send(Subscribe(delivery.recipient())),
+        Err(error) => log::error!("small files do not reach the DataServers: {error}"),
+    }
+
+    let state = core.reader.clone();
+    let tickets = core.tickets.clone();
+    let client = connect(core);
     let raft_node = raft_node.clone();
     let neighbours = SealerNeighbours {
         propose: raft_node.clone().recipient(),
@@ -198,30 +210,28 @@ fn start_delivery_and_sealer(
         unchecked: data_servers.clone().recipient(),
         checked: data_servers.clone().recipient(),
     };
-    let client = connect(core.settings.peer.grpc_addr.clone(), core.channels.tls().clone());
     actix::spawn(async move {
-        let client = match client.await {
-            Ok(client) => client,
-            Err(error) => {
-                log::error!("small files do not reach the DataServers, and blocks get no checksums: {error}");
-                return;
-            }
-        };
-        let propose = raft_node.clone().recipient();
-        let delivery = DeliveryActor::new(state.clone(), tickets.clone(), client.clone(), propose).start();
-        raft_node.do_send(Subscribe(delivery.recipient()));
-        let sealer = SealerActor::new(state, tickets, client, neighbours).start();
-        raft_node.do_send(Subscribe(sealer.recipient()));
+        if let Some(client) = client.await {
+            let sealer = SealerActor::new(state, tickets, client, neighbours).start();
+            raft_node.do_send(Subscribe(sealer.recipient()));
+        }
     });
 }
 
-/// Creates a client of the MetaServer at `server`, which is a `host:port`.
-async fn connect(server: String, tls: Tls) -> Result<Client, minfs_client::Error> {
+/// Creates a client of this node, on the runtime that awaits the result.
+fn connect(core: &Core) -> impl Future<Output = Option<Client>> + Send + use<> {
+    let server = core.settings.peer.grpc_addr.clone();
     let options = Options {
-        tls,
+        tls: core.channels.tls().clone(),
         ..Options::default()
     };
-    Client::connect(Source::servers(&server)?, options).await
+    async move {
+        let client = async { Client::connect(Source::servers(&server)?, options).await };
+        let log = |error: &_| {
+            log::error!("small files do not reach the DataServers, and blocks get no checksums: {error}");
+        };
+        client.await.inspect_err(log).ok()
+    }
 }
 
 /// Starts the schedule of backups, if there is one.

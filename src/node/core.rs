@@ -4,7 +4,6 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::thread::available_parallelism;
 
 use actix::prelude::*;
 use minfs_daemon::disk::copies;
@@ -18,10 +17,10 @@ use openraft::storage::RaftLogReader;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use super::NodeError;
+use super::{NodeError, threads};
 use crate::actors::gateway::Security;
-use crate::actors::raft_node::MembersWatch;
 use crate::actors::raft_node::peers::GrpcPeers;
+use crate::actors::raft_node::{AloneWatch, MembersWatch};
 use crate::actors::store::state_port;
 use crate::actors::store::{AppliedIndex, ClusterFormat, StoreActor};
 use crate::actors::timekeeper::{BeginAfter, TimekeeperActor};
@@ -55,6 +54,7 @@ pub(super) struct Core {
     pub tickets: TicketOffice,
     /// Publishes which MetaServers of the cluster currently serve clients.
     pub members: MembersWatch,
+    pub alone: AloneWatch,
     pub peers: GrpcPeers,
     pub raft: Raft,
     /// The lease that this node may have granted to a leader before a restart. The node starts no election until that
@@ -121,7 +121,8 @@ impl Core {
         let costs = storage.costs();
         let (store, applied) = StoreActor::new(storage).map_err(data)?;
         let format = store.watch_format();
-        let store = store.start();
+        let store =
+            threads::start_actor(config, "store", async move || Some(store)).map_err(NodeError::Threads)?;
 
         let timekeeper = TimekeeperActor::default();
         let clock = timekeeper.clock();
@@ -158,6 +159,7 @@ impl Core {
             channels,
             tickets,
             members: MembersWatch::default(),
+            alone: AloneWatch::default(),
             raft,
             lease,
             confirmations,
@@ -276,7 +278,8 @@ impl Listeners {
             grpc,
             raft,
             monitoring: monitoring::listen(settings.config.monitoring.port, address).await?,
-            threads: grpc_threads(settings.config.server.grpc_threads).map_err(NodeError::Threads)?,
+            threads: Threads::start(threads::for_clients(&settings.config), "grpc")
+                .map_err(NodeError::Threads)?,
         })
     }
 }
@@ -290,20 +293,6 @@ pub(super) async fn listen(addr: &str) -> Result<TcpListener, NodeError> {
         addr: addr.to_owned(),
         source,
     })
-}
-
-/// Starts the threads that serve clients. If no number is `configured`, it is derived from the number of CPUs available
-/// to this process.
-fn grpc_threads(configured: Option<usize>) -> io::Result<Threads> {
-    let count = match (configured, available_parallelism()) {
-        (Some(count), _) => count,
-        (None, Ok(processors)) => Threads::count_for(processors.get()),
-        (None, Err(error)) => {
-            log::warn!("server.grpc_threads: 0, because the processors cannot be counted: {error}");
-            0
-        }
-    };
-    Threads::start(count, "grpc")
 }
 
 async fn start_raft(

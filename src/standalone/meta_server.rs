@@ -3,6 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
+use minfs_client::LocalMetaServer;
 use tokio::sync::oneshot;
 
 use super::Result;
@@ -25,6 +26,7 @@ pub(super) enum Ended {
 pub(super) struct MetaServer {
     pub state: StateReader,
     pub proposer: Proposer,
+    pub local: LocalMetaServer,
     stop: oneshot::Sender<()>,
     /// Receives the reason if the MetaServer fails. The channel closes when the thread ends.
     ended: oneshot::Receiver<Ended>,
@@ -44,7 +46,7 @@ impl MetaServer {
             };
             let removed = node.removed();
             // The send fails only if the process is already exiting.
-            let _ = started.send(Ok((node.state(), node.proposer())));
+            let _ = started.send(Ok((node.state(), node.proposer(), node.local_server().await)));
             let why = tokio::select! {
                 Ok(()) = stopped => None,
                 () = removed => Some(Ended::Removed),
@@ -57,12 +59,13 @@ impl MetaServer {
         };
         let thread = thread::Builder::new().name("metaserver".to_owned());
         thread.spawn(move || actix_rt::System::new().block_on(serve))?;
-        let (state, proposer) = starting
+        let (state, proposer, local) = starting
             .await
             .map_err(|_| "the MetaServer ended during its start")??;
         Ok(MetaServer {
             state,
             proposer,
+            local: local.ok_or("the MetaServer does not serve")?,
             stop,
             ended,
         })

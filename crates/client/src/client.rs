@@ -14,7 +14,6 @@ use tokio::time::Instant;
 use tonic::metadata::{Ascii, Binary, MetadataMap, MetadataValue};
 use tonic::{Extensions, Request, Response, Status};
 
-use super::LocalDataServer;
 use super::grants::Grants;
 use super::meta_servers::endpoints::{self, Source};
 use super::meta_servers::retry::{self, OperationKind};
@@ -22,6 +21,7 @@ use super::meta_servers::servers::{Server, Servers};
 use super::moment::{Moment, learn_corrections};
 use super::stand_ins::Observer;
 use super::{Error, Result};
+use super::{LocalDataServer, LocalMetaServer};
 
 /// The minimum time between two lookups of the MetaServers' addresses in etcd while no MetaServer answers.
 pub(super) const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
@@ -327,6 +327,20 @@ impl Client {
             local: Some(data_server),
             ..self.clone()
         }
+    }
+
+    /// Makes this client and its clones call `meta_server` directly. It runs in this process, and has the client's first
+    /// address.
+    #[doc(hidden)]
+    pub fn call_directly(&self, meta_server: LocalMetaServer) {
+        self.inner.servers.set_local(meta_server);
+    }
+
+    /// Makes this client and its clones use up to `connections` connections to each MetaServer. A MetaServer serves a
+    /// connection on one thread, so a busy gateway needs several.
+    #[doc(hidden)]
+    pub fn spread_over(&self, connections: usize) {
+        self.inner.servers.spread_over(connections);
     }
 
     /// Returns a client that reaches DataServers without TLS, as on their ports for old clients.

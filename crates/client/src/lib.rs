@@ -135,6 +135,8 @@ pub use self::client::{Client, Options};
 pub use self::data_servers::local::{LocalBlock, LocalDataServer};
 pub use self::error::Error;
 pub use self::meta_servers::endpoints::Source;
+#[doc(hidden)]
+pub use self::meta_servers::transport::LocalMetaServer;
 pub use self::moment::Moment;
 pub use self::namespace::changes::MAX_OPERATIONS;
 pub use self::namespace::erasure::Erasure;

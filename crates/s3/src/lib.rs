@@ -126,6 +126,9 @@ pub struct Extras {
     pub problems: minfs_daemon::observability::problems::Problems,
 }
 
+/// The most connections to one MetaServer. It has no more threads for them.
+const MAX_CONNECTIONS: usize = 8;
+
 /// Serves S3 like [`serve`], with the optional features in `extras`.
 pub fn serve_with(
     listener: TcpListener,
@@ -141,6 +144,11 @@ pub fn serve_with(
         job_bytes: MEMORY_UNIT,
         ..TransferOptions::default()
     };
+    client.spread_over(
+        minfs_daemon::host::capacity::cores()
+            .div_ceil(2)
+            .min(MAX_CONNECTIONS),
+    );
     let tls = client.options().tls.clone();
     // A single user may take at most seven eighths of the memory for blocks, so that some remains for other users.
     let share = options.jobs - options.jobs / 8;

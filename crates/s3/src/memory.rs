@@ -33,7 +33,7 @@ pub(crate) struct Memory {
 impl Default for Memory {
     fn default() -> Self {
         // The largest request must fit into the share of its user, however little memory there is.
-        let scaled = |full: usize| minfs_daemon::host::usable_memory::budget(full).max(full / 2) as u32;
+        let scaled = |full: usize| minfs_daemon::host::capacity::transfer_budget(full).max(full / 2) as u32;
         Self {
             bodies: Budget::new(scaled(256 << 20), scaled(200 << 20)),
             arriving: Budget::new(scaled(32 << 20), scaled(24 << 20)),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use minfs_daemon::host::usable_memory::budget;
+use minfs_daemon::host::capacity::transfer_budget;
 use minfs_daemon::observability::record::Recorder;
 
 /// The AWS region that S3 clients assume by default.
@@ -19,7 +19,8 @@ pub struct Settings {
     pub domains: Vec<String>,
     /// The maximum number of connections. The process's limit on open files can lower it. Default: 4,000.
     pub connections: usize,
-    /// The maximum memory for the content of running uploads and downloads, in bytes. Default: 256 MiB.
+    /// The maximum memory for the content of running uploads and downloads, in bytes. Default: 256 MiB, less with
+    /// little memory, and more on a large machine.
     pub memory: u64,
     /// An upload fails if the client sends less than 64 KiB of content in this time. Default: 30 s.
     pub stall: Duration,
@@ -34,7 +35,7 @@ impl Default for Settings {
             region: DEFAULT_REGION.to_owned(),
             domains: vec!["localhost".to_owned()],
             connections: 4000,
-            memory: budget(256 << 20).max(64 << 20) as u64,
+            memory: transfer_budget(256 << 20).max(64 << 20) as u64,
             stall: Duration::from_secs(30),
             record: Recorder::default(),
         }

@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use futures::FutureExt;
+use minfs_client::LocalMetaServer;
 use minfs_daemon::connections::Threads;
 use minfs_daemon::observability::calls::Calls;
 use minfs_security::transport::old_clients::OldClients;
@@ -59,7 +60,7 @@ mod tests;
 
 use backend::Backend;
 pub(crate) use blocks::locator::Locator;
-use messages::Stop;
+use messages::{GetLocalServer, Stop};
 pub use neighbours::{
     AuditorClient, GatewayNeighbours, MembershipClient, RaftNodeClient, RegistryClient, SchedulerClient,
     StoreClient, SurveyorClient,
@@ -91,6 +92,7 @@ struct RunningServer {
     stop: watch::Sender<bool>,
     /// The server's task, which finishes after the stop once every request is answered.
     done: JoinHandle<()>,
+    local: LocalMetaServer,
 }
 
 /// Starts the gateway in the current actix system. It serves on `listener` and `threads` until it gets [`Stop`]. It must
@@ -135,9 +137,9 @@ impl GatewayActor {
             threads,
             stopped,
         ) {
-            Ok(serve) => {
+            Ok((serve, local)) => {
                 let done = tokio::spawn(serve);
-                self.server = Some(RunningServer { stop, done });
+                self.server = Some(RunningServer { stop, done, local });
             }
             Err(error) => log::error!("the gRPC server failed: {error}"),
         }
@@ -182,6 +184,14 @@ impl Handler<LeadershipChanged> for GatewayActor {
     fn handle(&mut self, _: LeadershipChanged, _: &mut Self::Context) -> Self::Result {
         let set = set_health(self.health.clone(), self.serving_status());
         AtomicResponse::new(Box::pin(set.into_actor(self)))
+    }
+}
+
+impl Handler<GetLocalServer> for GatewayActor {
+    type Result = Option<LocalMetaServer>;
+
+    fn handle(&mut self, _: GetLocalServer, _: &mut Self::Context) -> Self::Result {
+        self.server.as_ref().map(|server| server.local.clone())
     }
 }
 

@@ -8,6 +8,7 @@ use actix::{Actor, Addr, Context, Handler, MailboxError, Message, Recipient};
 use minfs_raft::clock::Clock;
 use minfs_raft::types::Node;
 use minfs_state::domain::command::{Op, Outcome, UpkeepOp};
+use minfs_state::domain::formats::BASE_FORMAT;
 use minfs_state::domain::state::SessionId;
 use minfs_state::domain::upkeep::tolerance::Tolerance;
 use minfs_state::storage::tables::StateView;
@@ -29,7 +30,7 @@ use crate::raft_node::messages::{
 use crate::scheduler::messages::{
     AllowMassDelete, GetUpkeepStatus, LockWanted, SessionRenewed, UpkeepStatus,
 };
-use crate::store::CopyAtSnapshot;
+use crate::store::{ClusterFormat, CopyAtSnapshot};
 use crate::surveyor::messages::{
     ConditionReported, FollowerReported, GetSiteReports, GetTolerance, SiteReports,
 };
@@ -70,6 +71,9 @@ pub struct RaftNodeClient {
     await_read: Recipient<AwaitRead>,
     await_leader: Recipient<AwaitLeader>,
     get_status: Recipient<GetStatus>,
+    /// See [`AloneWatch`](crate::raft_node::AloneWatch).
+    alone: watch::Receiver<bool>,
+    format: ClusterFormat,
 }
 
 impl RaftNodeClient {
@@ -89,6 +93,17 @@ impl RaftNodeClient {
             await_read: actor.clone().recipient(),
             await_leader: actor.clone().recipient(),
             get_status: actor.clone().recipient(),
+            alone: watch::channel(false).1,
+            format: watch::channel(0).1,
+        }
+    }
+
+    /// Lets reads go without a permit while this node is `alone`, unless they must wait for a newer `format`.
+    pub fn with_facts(self, alone: watch::Receiver<bool>, format: ClusterFormat) -> Self {
+        RaftNodeClient {
+            alone,
+            format,
+            ..self
         }
     }
 
@@ -127,6 +142,9 @@ impl RaftNodeClient {
     /// Waits for a read permit, like `await_read`. If `is_linearizable` is set, the read is linearizable even if the
     /// setting `reads` allows stale reads.
     pub(super) async fn await_confirmed(&self, call: &Call, is_linearizable: bool) -> Result<(), Failure> {
+        if *self.alone.borrow() && *self.format.borrow() >= BASE_FORMAT {
+            return Ok(());
+        }
         let question = AwaitRead {
             is_linearizable,
             deadline: call.deadline.for_actors(),

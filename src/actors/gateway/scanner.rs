@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use minfs_daemon::connections::{Exhausted, Keyed, Tenant};
+use minfs_daemon::host::capacity::depth;
 use minfs_leases::Need;
 use minfs_proto::ids::InodeId;
 use minfs_proto::path::CleanPath;
@@ -137,7 +138,7 @@ impl Scanner {
         Scanner {
             recaller,
             state,
-            medium: Semaphore::new(MEDIUM_SLOTS),
+            medium: Semaphore::new(depth(MEDIUM_SLOTS)),
             large: Arc::new(Semaphore::new(LARGE_SLOTS)),
             lanes: Keyed::default(),
             large_of_tenant: Keyed::default(),

@@ -1,12 +1,14 @@
 //! Assembles the gRPC server from its services, and sets the limits of its connections.
 
 use std::future::Future;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{OptionFuture, join};
+use minfs_client::LocalMetaServer;
 use minfs_daemon::connections::{
-    ConnectionLimits, FairBudget, Grpc, Limited, Port, ResponseLimits, Routes, Threads, reflection,
+    ConnectionLimits, FairBudget, Grpc, Handler, Limited, Port, ResponseLimits, Routes, Threads, reflection,
 };
 use minfs_daemon::host::usable_memory::budget;
 use minfs_daemon::observability::calls::{Calls, Measured};
@@ -18,6 +20,7 @@ use minfs_proto::v1::file_system_server::FileSystemServer;
 use minfs_security::transport::old_clients::OldClients;
 use tokio::net::TcpListener;
 use tonic::server::NamedService;
+use tonic::transport::server::TcpConnectInfo;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::{HealthReporter, HealthService};
 
@@ -80,7 +83,8 @@ pub fn count_calls() -> Calls {
     Calls::of(&DESCRIPTORS, &services).with_operations(&change, &files::OPERATIONS)
 }
 
-/// Serves on `threads` until `stop` completes, and then until every request is answered.
+/// Serves on `threads` until `stop` completes, and then until every request is answered. Also returns the same services
+/// for clients in this process.
 ///
 /// # Errors
 /// Fails if the embedded descriptors of the services cannot be decoded, which means that the build is broken.
@@ -92,7 +96,7 @@ pub(super) fn serve(
     for_old_clients: Option<(TcpListener, OldClients)>,
     threads: Threads,
     stop: impl Future<Output = ()> + Clone + Send + 'static,
-) -> Result<impl Future<Output = ()>, tonic_reflection::server::Error> {
+) -> Result<(impl Future<Output = ()>, LocalMetaServer), tonic_reflection::server::Error> {
     let settings = &backend.settings;
     let tls = settings.tls.clone();
     let limits = connection_limits(settings.max_in_flight);
@@ -144,8 +148,20 @@ pub(super) fn serve(
         )
     });
     let served = serve_on("clients", listener, tls, threads);
-    Ok(async {
+    let served = async {
         join(served, OptionFuture::from(old)).await;
+    };
+    Ok((served, locally(routes)))
+}
+
+/// Presents each call as one from the server's own account on loopback, which it would be through a socket.
+fn locally(routes: Routes) -> LocalMetaServer {
+    LocalMetaServer::new(move |mut request| {
+        request.extensions_mut().insert(TcpConnectInfo {
+            local_addr: None,
+            remote_addr: Some((Ipv4Addr::LOCALHOST, 0).into()),
+        });
+        routes.call(request)
     })
 }
 

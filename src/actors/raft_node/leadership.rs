@@ -7,7 +7,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use minfs_raft::channels::Channels;
 use minfs_raft::server::Raft;
-use minfs_raft::types::{Leaving, Node, TypeConfig};
+use minfs_raft::types::{Leaving, LogId, Node, TypeConfig};
 use openraft::alias::InstantOf;
 use openraft::async_runtime::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -21,6 +21,10 @@ use super::{RaftNodeActor, consensus};
 /// The channel that publishes the members which serve clients.
 pub type MembersWatch = watch::Sender<Vec<Node>>;
 
+/// The channel that publishes whether this node is the only member, leads, and has applied all entries of earlier terms. Its
+/// state then has every acknowledged change, and no other node shows a later one. So a read needs no permit.
+pub type AloneWatch = watch::Sender<bool>;
+
 /// Tells `node` who leads, and `channels` and `members` who the members are, after every change. Runs until Raft stops, and
 /// returns the reason.
 ///
@@ -32,6 +36,7 @@ pub async fn watch_raft(
     node: Addr<RaftNodeActor>,
     channels: Channels,
     members: MembersWatch,
+    alone: AloneWatch,
     silence: Duration,
 ) -> String {
     let mut metrics = raft.metrics();
@@ -42,6 +47,8 @@ pub async fn watch_raft(
     loop {
         let key = {
             let now = metrics.borrow_watched();
+            let is_alone = is_alone(&now);
+            alone.send_if_modified(|was_alone| std::mem::replace(was_alone, is_alone) != is_alone);
             if let Err(fatal) = &now.running_state {
                 return fatal.to_string();
             }
@@ -81,6 +88,19 @@ pub async fn watch_raft(
             return "Raft has stopped".to_owned();
         }
     }
+}
+
+/// A second node becomes a learner before it gets a log entry or a vote, so this is false long before it serves.
+fn is_alone(metrics: &RaftMetrics<TypeConfig>) -> bool {
+    let is_of_this_term = |applied: LogId| applied.leader_id.term == metrics.current_term;
+    metrics.running_state.is_ok()
+        && metrics.state == ServerState::Leader
+        && metrics
+            .membership_config
+            .nodes()
+            .map(|(id, _)| *id)
+            .eq([metrics.id])
+        && metrics.last_applied.is_some_and(is_of_this_term)
 }
 
 /// Returns the members that serve clients, each name only once. A member that lost its disk has two records while its

@@ -53,7 +53,7 @@ pub mod space;
 mod tests;
 
 use consensus::Consensus;
-pub use leadership::{MembersWatch, watch_raft};
+pub use leadership::{AloneWatch, MembersWatch, watch_raft};
 use messages::*;
 use peers::Peers;
 use proposals::{Proposal, Route};

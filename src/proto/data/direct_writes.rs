@@ -12,6 +12,8 @@
 //! Numbers are big-endian. The head is a [`WriteBlockMetadata`] that declares the length and the CRC-32C of the data. A write whose
 //! connection ends before [`COMMIT`] stores nothing.
 //!
+//! If the head also has a [`Place`], the data are in memory that both processes share, and the request has none.
+//!
 //! [`PROGRESS`] says that bytes of the write have moved in the last second, at this server or on their way to a replica. Sockets
 //! buffer megabytes, so the sender could not otherwise tell a slow link from a silent server.
 //!
@@ -56,14 +58,46 @@ struct DirectWriteResponse {
     cause: String,
 }
 
-fn with_length(message: &impl Message) -> Vec<u8> {
-    let length = u32::try_from(message.encoded_len()).unwrap_or(u32::MAX);
-    [&length.to_be_bytes()[..], &message.encode_to_vec()].concat()
+/// Where the data of a write are in the memory that `minfs server` shares with the processes of its disks.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Place {
+    /// The first half of the memory's secret.
+    #[prost(fixed64, tag = "1")]
+    pub first_secret: u64,
+    /// The second half.
+    #[prost(fixed64, tag = "2")]
+    pub second_secret: u64,
+    /// The number of the slot.
+    #[prost(uint32, tag = "3")]
+    pub slot: u32,
+    /// How often the slot has been freed.
+    #[prost(uint64, tag = "4")]
+    pub generation: u64,
+}
+
+/// The fields that a head has besides those of [`WriteBlockMetadata`].
+#[derive(Clone, PartialEq, Message)]
+struct MoreOfHead {
+    #[prost(message, optional, tag = "100")]
+    place: Option<Place>,
+}
+
+fn with_length(message: &[u8]) -> Vec<u8> {
+    let length = u32::try_from(message.len()).unwrap_or(u32::MAX);
+    [&length.to_be_bytes()[..], message].concat()
 }
 
 /// Encodes the part of a direct-write request that precedes the block's data: `metadata`, prefixed with its length.
-pub fn head(metadata: &WriteBlockMetadata) -> Vec<u8> {
-    with_length(metadata)
+pub fn head(metadata: &WriteBlockMetadata, place: Option<Place>) -> Vec<u8> {
+    with_length(&[metadata.encode_to_vec(), MoreOfHead { place }.encode_to_vec()].concat())
+}
+
+/// Decodes the bytes of a head that follow its length.
+///
+/// # Errors
+/// Fails if they are malformed.
+pub fn parse_head(head: &[u8]) -> Result<(WriteBlockMetadata, Option<Place>), prost::DecodeError> {
+    Ok((WriteBlockMetadata::decode(head)?, MoreOfHead::decode(head)?.place))
 }
 
 /// Encodes the final response to a write, starting with the byte [`ANSWER`].
@@ -83,7 +117,7 @@ pub fn answer(result: &Result<WriteBlockResponse, Status>) -> Vec<u8> {
                 .to_owned(),
         },
     };
-    [vec![ANSWER], with_length(&answer)].concat()
+    [vec![ANSWER], with_length(&answer.encode_to_vec())].concat()
 }
 
 /// Decodes the server's response to a direct write. `rest` contains the bytes after the length prefix.

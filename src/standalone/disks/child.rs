@@ -215,6 +215,7 @@ pub(in crate::standalone) async fn serve(
     is_ready: &AtomicBool,
     stop: oneshot::Receiver<()>,
 ) -> Result<()> {
+    super::shards::inherit();
     let mut is_of_meta = false;
     match run(path, encryption, is_ready, stop, &mut is_of_meta).await {
         Ok(()) => {}

@@ -291,6 +291,7 @@ impl DiskSupervisor {
             command.arg("--encryption-key-file").arg(file);
         }
         command.args(encryption.encrypted_volume.then_some("--encrypted-volume"));
+        super::shards::pass_on(&mut command, self.at);
         let mut child = command.stdin(Stdio::piped()).spawn()?;
         let (Some(mut orders), Some(events)) = (child.stdin.take(), child.stdout.take()) else {
             return Err("the process has no pipes".into());

@@ -25,6 +25,7 @@
 //! - `seats` decides which disks run a MetaServer.
 //! - `witness` decides whether one of only two disks may serve alone.
 //! - `stand_in` occupies the ports of a missing disk.
+//! - `shards` passes the children the memory in which the parent encodes shards.
 //!
 //! Invariant: once the server is ready, the parent's serving never waits for a data disk. So a disk that fails or hangs
 //! cannot stop the parent.
@@ -56,6 +57,7 @@ mod child;
 mod keeper;
 mod seats;
 mod set;
+mod shards;
 mod stand_in;
 mod start;
 mod witness;
@@ -328,6 +330,7 @@ pub(super) async fn serve(
     drop(std::mem::take(&mut settings.at_rest));
     state.warn();
     let shared = Shared::new(state);
+    shards::create();
     let mut keepers = JoinSet::new();
     let absent = Vec::from_iter(shared.borrow().absent().cloned());
     let _stand_ins = Vec::from_iter(

@@ -367,7 +367,8 @@ impl Client {
     /// interval is shorter, because the next server may stop, too. Later requests go to the reported leader first.
     pub(crate) fn follow_members(&self, server: &Server, after_failure: bool) {
         let options = self.options();
-        if options.pinned || options.legacy_server || !self.members_are_due(after_failure) {
+        let has_one_server = options.pinned || options.legacy_server || self.servers().has_local();
+        if has_one_server || !self.members_are_due(after_failure) {
             return;
         }
         let client = self.clone();

@@ -11,7 +11,7 @@ use bytes::{Buf, Bytes};
 use futures::{FutureExt, Stream, StreamExt};
 use minfs_net::link::{Link, Movement, Watched};
 use minfs_proto::data::direct_writes::{
-    ANSWER, COMMIT, MAX_MESSAGE, PREFACE, PROGRESS, READY, head, result_of,
+    ANSWER, COMMIT, MAX_MESSAGE, PREFACE, PROGRESS, Place, READY, head, result_of,
 };
 use minfs_proto::dfs::{WriteBlockMetadata, WriteBlockResponse};
 use minfs_proto::transport::old_servers::OldServers;
@@ -41,6 +41,7 @@ pub struct DirectWrite<'w> {
     writes: &'w DirectWrites,
     addr: &'w str,
     stream: Socket,
+    place: Option<Place>,
 }
 
 impl DirectWrites {
@@ -90,6 +91,7 @@ impl DirectWrites {
             writes: self,
             addr,
             stream,
+            place: None,
         }))
     }
 
@@ -101,6 +103,11 @@ impl DirectWrites {
 }
 
 impl DirectWrite<'_> {
+    /// Names the `place` of the data in shared memory. The write must then send no pieces.
+    pub fn at(self, place: Option<Place>) -> Self {
+        DirectWrite { place, ..self }
+    }
+
     /// Sends the block that `metadata` describes, and waits for the response. The block is complete when the stream
     /// `pieces` ends; an error in the stream cancels the write. Every sign of progress is recorded in `moved`.
     ///
@@ -118,7 +125,7 @@ impl DirectWrite<'_> {
             let mut answer = std::pin::pin!(receive_answer(&mut reader, [moved, &link]));
             tokio::select! {
                 biased;
-                sent = send_request(&mut writer, metadata, pieces, moved) => match sent? {
+                sent = send_request(&mut writer, head(metadata, self.place), pieces, moved) => match sent? {
                     Ok(()) => answer.await?,
                     // The server may have said why it has closed the connection.
                     Err(error) => return Err(answer.await.err().unwrap_or_else(|| broken(error))),
@@ -140,11 +147,11 @@ fn broken(error: io::Error) -> Status {
 /// error from the socket.
 async fn send_request(
     writer: &mut (impl AsyncWrite + Unpin),
-    metadata: &WriteBlockMetadata,
+    head: Vec<u8>,
     mut pieces: impl Stream<Item = Result<Bytes, Status>> + Unpin,
     moved: &Movement,
 ) -> Result<io::Result<()>, Status> {
-    let mut queue = VecDeque::from([Bytes::from(head(metadata))]);
+    let mut queue = VecDeque::from([Bytes::from(head)]);
     loop {
         // Collect the pieces that are ready into one write, but flush the queue before waiting for another piece.
         let ready = (queue.len() < PIECES).then(|| pieces.next().now_or_never());

@@ -26,6 +26,16 @@ pub trait LocalDataServer: std::fmt::Debug + Send + Sync {
         None
     }
 
+    /// Like [`Self::read_matching`], but also reads from the disk.
+    fn read_from_disk(
+        &self,
+        _block: u64,
+        _crc32c: u32,
+        _range: Range<u64>,
+    ) -> BoxFuture<'_, Option<(u64, Vec<Bytes>)>> {
+        Box::pin(async { None })
+    }
+
     /// Stores a new block. Returns whether it is durable.
     fn write(&self, block: u64, data: Bytes) -> BoxFuture<'_, bool>;
 

@@ -3,4 +3,5 @@
 pub mod direct_writes;
 pub mod hangs;
 pub(crate) mod local;
+pub mod shared_memory;
 pub(crate) mod sockets;

@@ -77,7 +77,7 @@ pub use self::temporary::Preserve;
 pub use self::write::{
     Appended, Committed, Destination, Patch, Staged, StartedWrite, Stored, WriteOptions, Writer, Written,
 };
-use super::Client;
+use super::{Client, Operation, Outcome};
 
 /// Limits of a transfer.
 #[derive(Debug, Clone)]
@@ -221,6 +221,15 @@ impl Files {
             gateway: Some(GatewayBudgets::new(self.options.jobs, self.options.job_bytes)),
             ..self
         }
+    }
+
+    /// Carries out `operation` like [`Client::change`], in a request that concurrent callers share.
+    ///
+    /// # Errors
+    /// Returns the refusal of the operation, or why the request has failed.
+    #[doc(hidden)]
+    pub async fn change_in_batch(&self, operation: Operation) -> crate::Result<Outcome> {
+        self.requests.change(&self.client, vec![operation]).await
     }
 
     /// Waits until one more block of `size` bytes may be in memory.

@@ -32,6 +32,13 @@ const LIMITS: Limits = Limits {
     patience: Some(Duration::from_millis(250)),
 };
 
+/// A MetaServer locates the files of one batch on one thread, so many readers get several batches at once.
+const READ_LIMITS: Limits = Limits {
+    calls: 8,
+    questions: 64,
+    ..LIMITS
+};
+
 /// Requests of at least this many bytes are throttled by a `Window`. Sending more of them than a slow link can carry
 /// would make them time out at the server.
 const LARGE: usize = 32 << 10;
@@ -62,7 +69,7 @@ impl Requests {
             contents_refused: Mutex::default(),
             contents: Arc::new(Window::new(LIMITS.bytes as u64 / 2)),
             changes: Gather::new(LIMITS),
-            locations: Gather::new(LIMITS),
+            locations: Gather::new(READ_LIMITS),
         }
     }
 
@@ -118,6 +125,10 @@ impl Requests {
     /// Locates a file like [`Client::locate`], but in a batched request. Returns only the first page of the blocks of
     /// the file, or of the wanted range.
     pub(super) async fn locate(&self, client: &Client, wanted: FileToLocate) -> Result<LocateResponse> {
+        // A batch saves round trips, and a MetaServer in this process has none.
+        if client.servers().has_local() {
+            return client.locate_one(wanted, Extent::FirstPage).await;
+        }
         let bytes = wanted.target.path.len();
         let target = checked(wanted.target)?;
         let wanted = FileToLocate { target, ..wanted };

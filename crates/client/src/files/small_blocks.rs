@@ -30,7 +30,9 @@ const LIMITS: Limits = Limits {
 };
 
 /// Reads do not wait long for the call before them. On a distant link, that would cost each thread a further round trip.
+/// Full calls do not wait at all, so that the disk gets a deep queue.
 const READ_LIMITS: Limits = Limits {
+    calls: 4,
     patience: Some(Duration::from_millis(8)),
     ..LIMITS
 };

@@ -4,3 +4,4 @@ pub(crate) mod endpoints;
 pub(crate) mod gather;
 pub(crate) mod retry;
 pub(crate) mod servers;
+pub(crate) mod transport;

@@ -1,10 +1,11 @@
-//! The MetaServers that a client knows: one connection each, and the server that answered last.
+//! The MetaServers that a client knows: their connections, and the server that answered last.
 //!
 //! Invariant: the list only grows, so an index always names the same server. A server that no longer exists
 //! costs one refused connection from time to time.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::ops::Deref;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -21,6 +22,7 @@ use tokio::time::timeout;
 use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
 
+use super::transport::{LocalMetaServer, Transport};
 use crate::Options;
 use crate::error::Error;
 
@@ -43,15 +45,31 @@ const MAX_SERVERS: usize = 64;
 
 /// One MetaServer. The first use opens the connection; after a failure the next use opens it again.
 #[derive(Debug, Clone)]
-pub(crate) struct Server {
+pub(crate) struct Server(Arc<Connections>);
+
+/// The ways to one MetaServer.
+#[derive(Debug)]
+pub(crate) struct Connections {
     pub(crate) addr: String,
     pub(crate) link: Link,
     endpoint: Endpoint,
     tls: Tls,
     /// A gRPC channel that opens its connection at the first request.
     lazy: Channel,
-    /// The channel that [`Self::connect`] has opened. Once it is set, requests use it instead of `lazy`.
-    connected: Arc<OnceCell<Channel>>,
+    /// The channel that [`Server::connect`] has opened. Once it is set, requests use it instead of `lazy`.
+    connected: OnceCell<Channel>,
+    /// The further channels of a gateway, which take turns with the first one.
+    further: OnceLock<Vec<Channel>>,
+    turn: AtomicUsize,
+    local: OnceLock<LocalMetaServer>,
+}
+
+impl Deref for Server {
+    type Target = Connections;
+
+    fn deref(&self) -> &Connections {
+        &self.0
+    }
 }
 
 impl Server {
@@ -74,14 +92,17 @@ impl Server {
                 .http2_keep_alive_interval(KEEP_ALIVE)
                 .keep_alive_timeout(KEEP_ALIVE * patience);
         }
-        Ok(Self {
+        Ok(Self(Arc::new(Connections {
             addr: addr.to_owned(),
             link: Link::to(addr),
             lazy: tls.connect_lazy(&endpoint, Role::MetaServer),
             endpoint,
             tls: tls.clone(),
-            connected: Arc::default(),
-        })
+            connected: OnceCell::new(),
+            further: OnceLock::new(),
+            turn: AtomicUsize::new(0),
+            local: OnceLock::new(),
+        })))
     }
 
     /// Opens the connection without sending a request. Returns whether it succeeded. Concurrent callers share
@@ -92,24 +113,36 @@ impl Server {
         connected.await.is_ok()
     }
 
-    fn channel(&self) -> Channel {
-        self.connected.get().unwrap_or(&self.lazy).clone()
+    /// Lets the calls take turns on this many connections.
+    fn spread_over(&self, connections: usize) {
+        let lazy = |_| self.tls.connect_lazy(&self.endpoint, Role::MetaServer);
+        self.further.get_or_init(|| (1..connections).map(lazy).collect());
     }
 
-    pub(crate) fn files(&self) -> FileSystemClient<Channel> {
+    fn channel(&self) -> Transport {
+        if let Some(local) = self.local.get() {
+            return Transport::Local(local.clone());
+        }
+        let further = self.further.get().map_or(&[][..], Vec::as_slice);
+        let turn = self.turn.fetch_add(1, Ordering::Relaxed) % (further.len() + 1);
+        let first = self.connected.get().unwrap_or(&self.lazy);
+        Transport::Remote(further.get(turn).unwrap_or(first).clone())
+    }
+
+    pub(crate) fn files(&self) -> FileSystemClient<Transport> {
         FileSystemClient::new(self.channel()).max_decoding_message_size(MAX_ANSWER)
     }
 
-    pub(crate) fn meta(&self) -> MetaServerServiceClient<Channel> {
+    pub(crate) fn meta(&self) -> MetaServerServiceClient<Transport> {
         MetaServerServiceClient::new(self.channel()).max_decoding_message_size(MAX_ANSWER)
     }
 
     /// Returns a client for a call of any service.
-    pub(crate) fn grpc(&self) -> Grpc<Channel> {
+    pub(crate) fn grpc(&self) -> Grpc<Transport> {
         Grpc::new(self.channel()).max_decoding_message_size(MAX_ANSWER)
     }
 
-    pub(crate) fn admin(&self) -> AdminServiceClient<Channel> {
+    pub(crate) fn admin(&self) -> AdminServiceClient<Transport> {
         AdminServiceClient::new(self.channel())
     }
 }
@@ -119,6 +152,9 @@ impl Server {
 pub(crate) struct Servers {
     known: Mutex<Vec<Server>>,
     preferred: AtomicUsize,
+    /// The number of connections to each server.
+    connections: AtomicUsize,
+    has_local: AtomicBool,
     options: Options,
 }
 
@@ -134,12 +170,30 @@ impl Servers {
         Ok(Self {
             known: Mutex::new(known),
             preferred: AtomicUsize::new(0),
+            connections: AtomicUsize::new(1),
+            has_local: AtomicBool::new(false),
             options: options.clone(),
         })
     }
 
     fn known(&self) -> MutexGuard<'_, Vec<Server>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn spread_over(&self, connections: usize) {
+        let known = self.known();
+        self.connections.store(connections, Ordering::Relaxed);
+        known.iter().for_each(|server| server.spread_over(connections));
+    }
+
+    /// Sends the calls for the first server to `local`.
+    pub(crate) fn set_local(&self, local: LocalMetaServer) {
+        self.get(0).local.get_or_init(|| local);
+        self.has_local.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_local(&self) -> bool {
+        self.has_local.load(Ordering::Relaxed)
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -170,7 +224,11 @@ impl Servers {
         if known.len() >= MAX_SERVERS {
             return None;
         }
-        known.push(Server::new(addr, &self.options).ok()?);
+        let server = Server::new(addr, &self.options).ok()?;
+        if let connections @ 2.. = self.connections.load(Ordering::Relaxed) {
+            server.spread_over(connections);
+        }
+        known.push(server);
         Some(known.len() - 1)
     }
 

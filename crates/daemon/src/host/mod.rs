@@ -1,5 +1,6 @@
 //! What a program learns from its machine, and opens on it: mount points, memory, signals and ports.
 
+pub mod capacity;
 pub mod listener;
 pub mod mounts;
 pub mod signals;

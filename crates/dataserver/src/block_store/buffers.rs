@@ -8,6 +8,7 @@ use std::ops::{Deref, DerefMut, Range};
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
+use minfs_daemon::host::capacity::depth;
 
 /// The maximum number of idle buffers in the pool. Buffers in use count towards the memory limits of their requests.
 const MAX_IDLE: usize = 64;
@@ -73,7 +74,7 @@ impl Drop for Buffer {
     fn drop(&mut self) {
         if self.memory.len() == Self::SIZE + Self::ALIGNMENT {
             let mut idle = IDLE.lock().unwrap_or_else(PoisonError::into_inner);
-            if idle.len() < MAX_IDLE {
+            if idle.len() < depth(MAX_IDLE) {
                 idle.push(std::mem::take(&mut self.memory));
             }
         }

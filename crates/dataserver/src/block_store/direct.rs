@@ -6,8 +6,10 @@
 
 use std::fs::File;
 use std::io::{self, ErrorKind, IoSlice, Write};
+use std::sync::LazyLock;
 
 use bytes::{Buf, Bytes};
+use minfs_daemon::host::capacity::depth;
 use rustix::fs::{OFlags, fcntl_setfl};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -18,7 +20,7 @@ use super::write::write_all;
 const BUFFERS: usize = 4;
 
 /// Limits the number of concurrent `O_DIRECT` writers, and so the memory of their buffers.
-static WRITERS: Semaphore = Semaphore::const_new(32);
+static WRITERS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(depth(32)));
 
 /// An `O_DIRECT` writer, with the data that it has not written to the file yet.
 pub(super) struct Direct {

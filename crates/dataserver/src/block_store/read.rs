@@ -198,6 +198,15 @@ impl BlockReader {
         &self.checksums
     }
 
+    /// Reads and verifies the rest of the range, so that [`next`](Self::next) does not block.
+    ///
+    /// # Errors
+    /// Fails as `next` does.
+    pub fn into_memory(mut self) -> Result<BlockReader, ReadError> {
+        self.source = Source::Memory(self.next(usize::MAX)?.into());
+        Ok(self)
+    }
+
     /// Whether the rest of the block is in memory, so that [`next`](Self::next) does not block.
     pub fn is_in_memory(&self) -> bool {
         matches!(self.source, Source::Memory(_))

@@ -117,8 +117,7 @@ impl BlockWriter {
         })
     }
 
-    /// Makes this write bypass the page cache. Use it for a replica that is read only if another replica fails, so that
-    /// it does not evict useful data.
+    /// Makes this write bypass the page cache. That saves CPU time, and evicts no useful data.
     pub fn uncached(mut self) -> BlockWriter {
         self.stays_cached = false;
         self

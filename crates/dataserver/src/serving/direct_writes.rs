@@ -8,14 +8,14 @@ use std::io::{self, ErrorKind};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use minfs_client::data_servers::shared_memory::SharedMemory;
 use minfs_daemon::connections::{Connection, Stop};
 use minfs_daemon::observability::calls::Calls;
 use minfs_net::link::{Link, Movement};
-use minfs_proto::data::direct_writes::{COMMIT, MAX_MESSAGE, PROGRESS, READY, answer};
+use minfs_proto::data::direct_writes::{COMMIT, MAX_MESSAGE, PROGRESS, Place, READY, answer, parse_head};
 use minfs_proto::dfs::{WriteBlockMetadata, WriteBlockResponse};
 use minfs_proto::ids::BlockId;
 use minfs_security::{Caller, Stream};
-use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
@@ -66,7 +66,7 @@ pub(crate) async fn serve(
         let began = Instant::now();
         let mut head = vec![0; length];
         timeout(limit, reader.read_exact(&mut head)).await??;
-        let metadata = WriteBlockMetadata::decode(Bytes::from(head))?;
+        let (metadata, place) = parse_head(&head)?;
         connection.mark_used();
         let received = Movement::default();
         let replicas = service
@@ -75,6 +75,7 @@ pub(crate) async fn serve(
         let mut body = Data {
             reader: &mut reader,
             left: metadata.length,
+            place,
             allowance: Allowance::new(limit),
             received: &received,
         };
@@ -146,6 +147,8 @@ struct Data<'d, R> {
     reader: &'d mut R,
     /// The number of bytes still expected, or `None` once the request is complete.
     left: Option<u64>,
+    /// Where the bytes are in shared memory, if they do not come through the socket.
+    place: Option<Place>,
     allowance: Allowance,
     received: &'d Movement,
 }
@@ -181,6 +184,12 @@ impl<R: AsyncRead + Unpin + Send> Body for Data<'_, R> {
             self.left = None;
             return Ok(None);
         };
+        if let Some(place) = &self.place {
+            self.left = Some(0);
+            let data = SharedMemory::installed().and_then(|memory| memory.read(place, left));
+            let missing = || Status::unimplemented("this DataServer does not have the data in shared memory");
+            return data.map(Some).ok_or_else(missing);
+        }
         let mut buffer = Buffer::of(left.min(Buffer::SIZE as u64) as usize);
         self.fill(&mut buffer).await?;
         self.left = Some(left - buffer.len() as u64);

@@ -10,7 +10,7 @@ use minfs_proto::ids::BlockId;
 use crate::access::block_states::BlockStates;
 use crate::block_store::{BlockReader, BlockStore, CachedFile, Checksums};
 use crate::directory::blank::Blank;
-use crate::status::block_id;
+use crate::status::{block_id, blocking};
 
 pub(crate) struct Local {
     pub address: String,
@@ -68,6 +68,24 @@ impl LocalDataServer for Local {
     fn read_matching(&self, block: u64, crc32c: u32, range: &Range<u64>) -> Option<(u64, Vec<Bytes>)> {
         let reader = self.store.read_cached(self.served(block)?, range);
         all_of(reader.filter(|reader| reader.block_crc32c() == Some(crc32c))?)
+    }
+
+    fn read_from_disk(
+        &self,
+        block: u64,
+        crc32c: u32,
+        range: Range<u64>,
+    ) -> BoxFuture<'_, Option<(u64, Vec<Bytes>)>> {
+        Box::pin(async move {
+            // The network service knows what to do about a disk that hangs.
+            let block = self.served(block).filter(|_| !self.store.disk().is_stalled())?;
+            let store = self.store.clone();
+            let read = move || {
+                let reader = store.read_range(block, &range).ok();
+                all_of(reader.filter(|reader| reader.block_crc32c() == Some(crc32c))?)
+            };
+            blocking(read).await.ok()?
+        })
     }
 
     fn open(&self, block: u64, length: u64) -> Option<Box<dyn LocalBlock>> {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use minfs_client::files::{Files, TransferOptions};
-use minfs_daemon::host::usable_memory::budget;
+use minfs_daemon::host::capacity::{depth, transfer_budget};
 use minfs_proto::dfs::data_server_service_server::DataServerService;
 use minfs_proto::dfs::{
     CopyBlockRequest, CopyBlockResponse, DeleteBlockRequest, DeleteBlockResponse, ReadBlockRequest,
@@ -98,9 +98,12 @@ impl Service {
             assembler: Assembler::new(store.clone(), peers.own_address().clone(), stall_timeout),
             store,
             peers,
-            memory: shares(for_writes.unwrap_or(budget(MEMORY)), "too much memory is in use"),
+            memory: shares(
+                for_writes.unwrap_or(0).max(transfer_budget(MEMORY)),
+                "too much memory is in use",
+            ),
             writes: shares(max_writes, "too many blocks are being written"),
-            reads: shares(MAX_READS, "too many blocks are being read"),
+            reads: shares(depth(MAX_READS), "too many blocks are being read"),
             deletes: Arc::new(Semaphore::new(MAX_DELETES)),
             copies,
             stall_timeout,
@@ -280,18 +283,15 @@ impl Service {
         let mut pipeline = Pipeline::new(self.stall_timeout, self.liveness.clone(), piece);
         let accepted = self.blank.check().await;
         let may_store = !once.is_stored() || once.may_replace();
-        let is_rarely_read = match block.shard() {
-            Some(shard) => shard.index >= shard.scheme.data(),
-            // An empty list means that another DataServer forwarded this block. Readers try that server first, so this
-            // replica is rarely read.
-            None => metadata.replica_locations.is_empty(),
-        };
+        // An empty list means a shard, or a block that another DataServer has forwarded. Readers try that server first, so
+        // this replica is rarely read. For a shard, the page cache would cost a fifth of the write's CPU time.
+        let is_uncached = metadata.replica_locations.is_empty();
         match may_store.then(|| accepted.and_then(|()| self.store.write(block, expected))) {
             None => pipeline.add_stored(own_address),
             Some(Ok(_)) if self.liveness.skips(own_address, &others) => {
                 pipeline.add_failed(own_address, Failure::Hangs)
             }
-            Some(Ok(writer)) if is_rarely_read => pipeline.add_local(own_address, writer.uncached()),
+            Some(Ok(writer)) if is_uncached => pipeline.add_local(own_address, writer.uncached()),
             Some(Ok(writer)) => pipeline.add_local(own_address, writer),
             Some(Err(e)) => match disk_failure(&e) {
                 // Reject the write before the client sends data, so that the client can choose another DataServer.

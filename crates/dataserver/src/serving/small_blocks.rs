@@ -31,7 +31,7 @@ use super::service::{BLOCK_BUFFERS, CLIENT_TIMEOUT_FACTOR, Service, split, write
 use crate::access::admission::Charge;
 use crate::access::guard::WriteOnce;
 use crate::access::shares::Party;
-use crate::block_store::{BlockStore, CHUNK, Checksums, ReadError};
+use crate::block_store::{BlockReader, CHUNK, Checksums, ReadError};
 use crate::status::{blocking, read_status};
 use crate::transfers::pipeline::{
     FINISH_TIMEOUT_FACTOR, Failure, Outcome, Pipeline, disk_failure, ends_wait,
@@ -39,6 +39,9 @@ use crate::transfers::pipeline::{
 
 /// The memory that is reserved for a forwarding call in addition to its data, in bytes.
 const FORWARDED_CALL: usize = 32 << 10;
+
+/// The number of blocks of one call that are read from the disk at once.
+const READS_AT_ONCE: usize = 16;
 
 /// Implements the service `Blocks`. It shares the store and the resource limits of the main `Service`.
 pub(crate) struct SmallBlocks(pub Arc<Service>);
@@ -143,47 +146,72 @@ impl Blocks for SmallBlocks {
         check_count(ids.len())?;
         self.0.assembler.pace.small_requests.note();
         let _place = self.0.reads.take(Party::of(caller.as_ref()), 1)?;
-        let service = self.0.clone();
-        let read = move || {
-            let Service { store, guard, .. } = &*service;
-            let mut room = Room {
-                answer: MAX_BYTES,
-                wasted: 0,
-            };
-            let tickets = tickets.into_iter().chain(std::iter::repeat(Bytes::new()));
-            let ranges = ranges.into_iter().map(Some).chain(std::iter::repeat(None));
-            let mut results = Vec::with_capacity(ids.len());
-            let mut patched = Vec::new();
-            for ((id, ticket), range) in ids.into_iter().zip(tickets).zip(ranges) {
-                results.push(match guard.check(caller.as_ref(), &ticket, Operation::Read, id) {
-                    Ok(id) if service.may_assemble(id) => {
-                        patched.push((results.len(), id, ticket, range));
-                        ReadResult::default()
-                    }
-                    permitted => permitted
-                        .and_then(|id| read(store, id, range, &mut room))
-                        .unwrap_or_else(ReadResult::from),
-                });
-            }
-            (results, patched, room)
+        let tickets = tickets.into_iter().chain(std::iter::repeat(Bytes::new()));
+        let ranges = ranges.into_iter().map(Some).chain(std::iter::repeat(None));
+        let mut room = Room {
+            answer: MAX_BYTES,
+            wasted: 0,
         };
-        let (mut results, patched, mut room) = blocking(read).await?;
-        if !patched.is_empty() {
-            charge.add(BLOCK_BUFFERS)?;
+        let mut wanted = Vec::with_capacity(ids.len());
+        let mut opened = Vec::with_capacity(ids.len());
+        for ((id, ticket), range) in ids.into_iter().zip(tickets).zip(ranges) {
+            let permitted = self.0.guard.check(caller.as_ref(), &ticket, Operation::Read, id);
+            opened.push(self.open(permitted));
+            wanted.push((ticket, range));
         }
-        for (index, id, ticket, range) in patched {
-            let assembled = self.assemble(id, ticket, &mut room).await;
-            results[index] =
-                assembled.map_or_else(ReadResult::from, |data| read_result(data, range, None, None));
+        let mut opened = stream::iter(opened).buffered(READS_AT_ONCE).boxed();
+        let mut results = Vec::with_capacity(wanted.len());
+        let mut has_assembled = false;
+        for (ticket, range) in wanted {
+            let next = if room.is_used_up() {
+                None
+            } else {
+                opened.next().await
+            };
+            let result = match next.unwrap_or_else(|| Err(no_room())) {
+                Ok(Opened::Stored(id, reader)) => {
+                    room.take(id, reader.length()).and_then(|()| read(reader, range))
+                }
+                Ok(Opened::Assembled(id)) => {
+                    if !std::mem::replace(&mut has_assembled, true) {
+                        charge.add(BLOCK_BUFFERS)?;
+                    }
+                    let assembled = self.assemble(id, ticket, &mut room).await;
+                    assembled.map(|data| read_result(data, range, None, None))
+                }
+                Err(status) => Err(status),
+            };
+            results.push(result.unwrap_or_else(ReadResult::from));
         }
         Ok(Response::new(ReadResponse { results }))
     }
 }
 
+/// A block of a read call.
+enum Opened {
+    Stored(BlockId, BlockReader),
+    /// A patched or erasure-coded block.
+    Assembled(BlockId),
+}
+
 impl SmallBlocks {
+    /// Reads a block into memory if it is small. Only a block that is not in the page cache takes a thread.
+    async fn open(&self, permitted: Result<BlockId, Status>) -> Result<Opened, Status> {
+        let id = permitted?;
+        if self.0.may_assemble(id) {
+            return Ok(Opened::Assembled(id));
+        }
+        let small = 0..MAX_BLOCK_BYTES as u64;
+        if let Some(reader) = self.0.store.read_cached(id, &small) {
+            return Ok(Opened::Stored(id, reader));
+        }
+        let store = self.0.store.clone();
+        let reader = blocking(move || store.read_range(id, &small)?.into_memory()).await?;
+        Ok(Opened::Stored(id, reader.map_err(|e| read_status(&e))?))
+    }
+
     /// Assembles a whole patched or erasure-coded block.
     async fn assemble(&self, id: BlockId, ticket: Bytes, room: &mut Room) -> Result<Bytes, Status> {
-        room.check(id)?;
         let missing = || read_status(&ReadError::Missing(id));
         let mut block = self.0.assembled(id, ticket).await?.ok_or_else(missing)?;
         room.take(id, block.length())?;
@@ -427,33 +455,31 @@ struct Room {
 }
 
 impl Room {
-    /// Fails if this call has already read too many bytes of blocks that did not fit into the response.
-    fn check(&self, id: BlockId) -> Result<(), Status> {
-        if self.wasted >= MAX_BYTES {
-            return Err(no_room(id));
-        }
-        Ok(())
+    /// Returns whether this call has already read too many bytes of blocks that did not fit into the response.
+    fn is_used_up(&self) -> bool {
+        self.wasted >= MAX_BYTES
     }
 
     /// Reserves space in the response for a block of `length` bytes.
     fn take(&mut self, id: BlockId, length: u64) -> Result<(), Status> {
         let length = usize::try_from(length).unwrap_or(usize::MAX);
         if length > MAX_BLOCK_BYTES {
+            self.wasted += MAX_BLOCK_BYTES;
             let why = format!("block {id} has {length} bytes, at most {MAX_BLOCK_BYTES} are possible here");
             return Err(Status::out_of_range(why));
         }
         if length > self.answer {
             self.wasted += length;
-            return Err(no_room(id));
+            return Err(no_room());
         }
         self.answer -= length;
         Ok(())
     }
 }
 
-fn no_room(id: BlockId) -> Status {
+fn no_room() -> Status {
     Status::out_of_range(format!(
-        "block {id} does not fit into the answer: {MAX_BYTES} bytes"
+        "the block does not fit into the answer: {MAX_BYTES} bytes"
     ))
 }
 
@@ -487,16 +513,8 @@ fn read_result(
     }
 }
 
-/// Reads a whole block, and answers with `range` of it.
-fn read(
-    store: &BlockStore,
-    id: BlockId,
-    range: Option<ByteRange>,
-    room: &mut Room,
-) -> Result<ReadResult, Status> {
-    room.check(id)?;
-    let mut reader = store.read(id).map_err(|e| read_status(&e))?;
-    room.take(id, reader.length())?;
+/// Answers with `range` of a block that is in memory.
+fn read(mut reader: BlockReader, range: Option<ByteRange>) -> Result<ReadResult, Status> {
     let mut pieces = reader.next(MAX_BLOCK_BYTES).map_err(|e| read_status(&e))?;
     let data = match pieces.len() {
         0 | 1 => pieces.pop().unwrap_or_default(),

@@ -73,7 +73,7 @@ async fn wrong_and_incomplete_data_are_stored_nowhere() {
     for length in [0, 300_000, data.len()] {
         let mut stream = TcpStream::connect(nodes[0].addr()).await.unwrap();
         stream
-            .write_all(&[&PREFACE[..], &head(&right), &data[..length]].concat())
+            .write_all(&[&PREFACE[..], &head(&right, None), &data[..length]].concat())
             .await
             .unwrap();
         // The server can tell the caller's account only while the connection is open in both directions.

@@ -1,15 +1,18 @@
 //! Runs the compaction of packs and the rescan of block files in the background, each at a limited pace.
 
+use std::io;
 use std::time::Duration;
 
 use minfs_net::RateLimit;
+use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use crate::block_store::BlockStore;
 
 /// How often the DataServer checks whether a pack (a file that holds many small blocks) should be compacted.
-const COMPACTION_INTERVAL: Duration = Duration::from_secs(10);
-/// The rate limit of compaction, in bytes per second.
+const COMPACTION_INTERVAL: Duration = Duration::from_secs(2);
+const AFTER_FAILURE: Duration = Duration::from_secs(10);
+/// The rate at which compaction copies live blocks, in bytes per second. It does not apply on a nearly full disk.
 const COMPACTION_RATE: u64 = 32 << 20;
 
 /// The pause after a rescan of the block files is at least this many times the rescan's duration, so rescans take at
@@ -20,29 +23,33 @@ const RESCAN_SHARE: u32 = 100;
 pub(crate) async fn compact(store: BlockStore) {
     let limit = RateLimit::new(COMPACTION_RATE);
     loop {
-        let begun = store.clone();
-        let mut compaction = match tokio::task::spawn_blocking(move || begun.compact()).await {
-            Ok(Ok(compaction)) => compaction,
-            Ok(Err(e)) => {
+        match compact_one(&store, &limit).await {
+            Ok(true) => {}
+            Ok(false) => tokio::time::sleep(COMPACTION_INTERVAL).await,
+            Err(e) => {
                 log::warn!("the space of deleted blocks cannot be freed: {e}");
-                None
-            }
-            Err(_) => return,
-        };
-        while let Some(mut running) = compaction.take() {
-            let began = Instant::now();
-            let step = tokio::task::spawn_blocking(move || running.step().map(|bytes| (bytes, running)));
-            match step.await {
-                Ok(Ok((Some(bytes), same))) => {
-                    compaction = Some(same);
-                    limit.wait(bytes as u64, began.elapsed()).await;
-                }
-                Ok(Ok((None, _))) => (),
-                Ok(Err(e)) => log::warn!("the space of deleted blocks cannot be freed: {e}"),
-                Err(_) => return,
+                tokio::time::sleep(AFTER_FAILURE).await;
             }
         }
-        tokio::time::sleep(COMPACTION_INTERVAL).await;
+    }
+}
+
+/// Compacts the pack that needs it most. Returns whether there was one.
+async fn compact_one(store: &BlockStore, limit: &RateLimit) -> io::Result<bool> {
+    let store = store.clone();
+    let Some(mut compaction) = spawn_blocking(move || store.compact()).await?? else {
+        return Ok(false);
+    };
+    loop {
+        let began = Instant::now();
+        let step = spawn_blocking(move || compaction.step().map(|copied| (copied, compaction)));
+        let (Some(copied), same) = step.await?? else {
+            return Ok(true);
+        };
+        compaction = same;
+        if !compaction.is_urgent() {
+            limit.wait(copied as u64, began.elapsed()).await;
+        }
     }
 }
 
@@ -55,7 +62,7 @@ pub(crate) async fn rescan(store: BlockStore, interval: Duration) {
         let began = Instant::now();
         let scanning = {
             let store = store.clone();
-            tokio::task::spawn_blocking(move || store.rescan())
+            spawn_blocking(move || store.rescan())
         };
         match scanning.await {
             Ok(Ok(found)) if found == Default::default() => (),

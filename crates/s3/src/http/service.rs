@@ -1,9 +1,9 @@
 //! Takes a request from the verification of its signature to its handler.
 //!
-//! Each request passes through s3s twice. In the first pass, s3s verifies the signature, which covers the request
-//! exactly as the client sent it. Then `admission` and `xml` check that the gateway supports all of the request, and
-//! the headers that s3s would parse wrongly are set aside. In the second pass, s3s parses the rest and calls the
-//! handler.
+//! First the signature is verified, which covers the request exactly as the client sent it. `signature_v4` does that
+//! for most requests, and a pass through s3s for the others. Then `admission` and `xml` check that the gateway supports
+//! all of the request, and the headers that s3s would parse wrongly are set aside. Finally, s3s parses the rest and
+//! calls the handler.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -30,7 +30,7 @@ use crate::http::gateway::Gateway;
 use crate::http::host::{bucket_of, is_virtual_host, level_of};
 use crate::http::operations::{Level, Operation};
 use crate::http::signature::{Signature, check_date};
-use crate::http::{aside, regions, signature_v2, xml};
+use crate::http::{aside, regions, signature_v2, signature_v4, xml};
 use crate::memory::{BodyMemory, Reserved};
 use crate::store::changes::write::MAX_PUT;
 use crate::store::clock::now_ms;
@@ -68,8 +68,8 @@ impl Service {
         caller.body_failure().map_or(answer, Err)
     }
 
-    /// Verifies the signature with an s3s service built for this one request, which looks up the access key through
-    /// `caller`. The request then continues in `Verified::call`.
+    /// Verifies the signature, and continues in `Verified::answer`. An unusual signature goes to an s3s service built for
+    /// this one request, which looks up the access key through `caller`.
     async fn verify(&self, mut request: Request<Body>, caller: &Caller) -> S3Result<HttpResponse> {
         let authorization = request.headers().get(header::AUTHORIZATION);
         if authorization.is_some_and(|value| value.is_empty()) {
@@ -99,7 +99,14 @@ impl Service {
         }
         let authorization = text_of(request.headers(), "authorization")
             .filter(|_| matches!(signature, Signature::V4Header(_)));
-        if matches!(signature, Signature::V4Header(_) | Signature::V4Url(_)) {
+        let claim = authorization
+            .as_ref()
+            .and_then(|_| signature_v4::Claim::of(&request, now_ms() / 1000));
+        let credentials = match claim {
+            Some(claim) => claim.verified(caller).await?,
+            None => None,
+        };
+        if credentials.is_none() && matches!(signature, Signature::V4Header(_) | Signature::V4Url(_)) {
             let (mut parts, body) = request.into_parts();
             if let Some(claim) = regions::Claim::of(&parts) {
                 Box::pin(claim.sign_again(&mut parts, caller)).await?;
@@ -122,8 +129,12 @@ impl Service {
             aside: Arc::new(aside),
             authorization,
             lacks_hash,
-            credentials: None,
+            credentials,
         };
+        if verified.credentials.is_some() {
+            let (request, _) = request.into_parts();
+            return Box::pin(verified.answer(request.method, request.uri, request.headers, None)).await;
+        }
         let check = async |mut request: Request<Body>| {
             let mut verified = verified.clone();
             if matches!(verified.signature, Signature::V2Header) {
@@ -223,7 +234,7 @@ struct Verified {
     authorization: Option<String>,
     /// Whether the header with the hash of the content was added only for the signature check.
     lacks_hash: bool,
-    /// The credentials that `signature_v2` has verified. s3s takes such a request for an unsigned one.
+    /// The credentials that have been verified without s3s.
     credentials: Option<Credentials>,
 }
 
@@ -238,28 +249,32 @@ impl S3Route for Verified {
     }
 
     async fn call(&self, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
-        self.answer(request).await.map_err(writable)
+        let answer = self.answer(request.method, request.uri, request.headers, request.credentials);
+        let (answer, body) = answer.await.map_err(writable)?.into_parts();
+        Ok(S3Response {
+            status: Some(answer.status),
+            ..S3Response::with_headers(body, answer.headers)
+        })
     }
 }
 
 impl Verified {
-    async fn answer(&self, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
-        let credentials = request.credentials.as_ref().or(self.credentials.as_ref());
+    /// `by_s3s` has the credentials that s3s has verified, if any.
+    async fn answer(
+        &self,
+        method: Method,
+        uri: Uri,
+        mut headers: HeaderMap,
+        by_s3s: Option<Credentials>,
+    ) -> S3Result<HttpResponse> {
+        let credentials = by_s3s.as_ref().or(self.credentials.as_ref());
         let user = self.caller.verified(credentials)?;
         if self.caller.is_proven() {
-            self.signature
-                .check(&request.uri, &request.headers, now_ms() / 1000)?;
+            self.signature.check(&uri, &headers, now_ms() / 1000)?;
         } else if self.signature.facts().is_some() {
             return Err(s3_error!(AccessDenied, "the signature is not verified"));
         }
-        self.caller.check_token(&request.headers)?;
-        let S3Request {
-            method,
-            uri,
-            mut headers,
-            credentials,
-            ..
-        } = request;
+        self.caller.check_token(&headers)?;
         let Service { gateway, dispatcher } = &self.service;
         let level = level_of(&uri, &headers, &gateway.settings);
         let operation = match admit(&method, level, &uri, &headers) {
@@ -272,7 +287,7 @@ impl Verified {
             headers.remove(SHA256);
         }
         let body = std::mem::take(&mut *self.aside.lock().unwrap_or_else(PoisonError::into_inner));
-        let secret = credentials.as_ref().map(|it| it.secret_key.expose());
+        let secret = credentials.map(|it| it.secret_key.expose());
         let signed = self.authorization.as_deref().zip(secret);
         let (mut body, trailers) = aside::content_of(body, &mut headers, &self.caller, signed)?;
         let mut extensions = Extensions::new();
@@ -319,8 +334,8 @@ impl Verified {
             signature: self.signature.facts(),
             memory: memory.clone(),
         });
-        let (answer, mut body) = answer_of(dispatcher, request).await?.into_parts();
-        let mut headers = answer.headers;
+        let (mut answer, mut body) = answer_of(dispatcher, request).await?.into_parts();
+        let headers = &mut answer.headers;
         if let Some(more) = answer.extensions.get::<MoreElements>() {
             body = more
                 .added_to(&String::from_utf8_lossy(&body.bytes().unwrap_or_default()))
@@ -345,15 +360,10 @@ impl Verified {
             body = memory.held_by(bytes).into();
         }
         // s3s answers a HEAD request for a byte range with status 200, so correct that to 206.
-        let is_partial = answer.status.is_success() && headers.contains_key(header::CONTENT_RANGE);
-        Ok(S3Response {
-            status: Some(if is_partial {
-                StatusCode::PARTIAL_CONTENT
-            } else {
-                answer.status
-            }),
-            ..S3Response::with_headers(body, headers)
-        })
+        if answer.status.is_success() && headers.contains_key(header::CONTENT_RANGE) {
+            answer.status = StatusCode::PARTIAL_CONTENT;
+        }
+        Ok(HttpResponse::from_parts(answer, body))
     }
 }
 

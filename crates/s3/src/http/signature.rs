@@ -15,7 +15,7 @@ use crate::handlers::errors::custom_error;
 use crate::handlers::fields::{parameters_of, text_of};
 
 /// How far the clocks of a client and of the gateway may differ, in seconds, as in AWS.
-const MAX_SKEW: i64 = 15 * 60;
+pub(crate) const MAX_SKEW: i64 = 15 * 60;
 
 /// The longest life of a presigned URL in seconds, as in AWS.
 const MAX_LIFE: i64 = 7 * 24 * 3600;

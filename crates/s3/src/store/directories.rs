@@ -3,16 +3,20 @@
 //! S3 allows both `a` and `a/b` as keys, but `a` cannot be both a file and a directory. So `a` is a file until `a/b` is
 //! put. Then one atomic step creates the directory `a`, and moves the file to `a/%self`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use futures::{StreamExt, stream};
 use minfs_client::proto::objects::object_keys::{IMPLICIT, ITSELF};
 use minfs_client::proto::v1::{
     Create, Delete, MoveInside, Require, Restore, SetAttributes, SetRules, Target,
 };
-use minfs_client::{AttributeChange, Error, Kind, Moment, Operation, Quota, Reason};
+use minfs_client::{AttributeChange, Error, Kind, Moment, Node, Operation, Quota, Reason};
 
 use crate::store::error::{Result, StoreError};
 use crate::store::session::{Session, TRIES};
+
+/// The number of directories that one request examines or removes at once.
+const AT_ONCE: usize = 128;
 
 /// Returns the attributes that mark a directory as implicit: it exists only to contain objects, and is not an object
 /// itself.
@@ -212,33 +216,73 @@ async fn brought_back(session: &Session, bucket: &str, path: &str) -> Option<boo
     Some(any)
 }
 
-/// Removes the parent directories of `paths` that are empty and implicit, which means that they existed only to contain
+/// Removes the directories at and above `paths` that are empty and implicit, which means that they existed only to contain
 /// objects. A directory with a quota stays, because a new directory of that name would have none.
 pub(crate) async fn remove_empty_directories(session: &Session, bucket: &str, paths: &[String]) {
-    // The map is ordered by depth, so that the deepest directory is removed first.
-    let mut all: BTreeMap<(usize, &str), ()> = BTreeMap::new();
+    let mut by_parent: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for path in paths {
-        let directories = session.directories(bucket, path);
-        if let Some(last) = directories.last() {
-            all.insert((directories.len(), last), ());
-        }
+        by_parent.entry(parent_of(path)).or_default().push(path);
     }
-    while let Some(((depth, directory), ())) = all.pop_last() {
-        let Ok(node) = session.client().stat(directory).await else {
-            continue;
-        };
-        let has_quota = node.quota.unwrap_or_default() != Quota::default();
-        let is_needed =
-            node.files > 0 || node.version_files > 0 || has_quota || !node.extended.contains_key(IMPLICIT);
-        // These steps fail if an object has been put into the directory in the meantime, or has replaced it.
-        let steps = vec![require(directory, node.version), delete(directory, false)];
-        if is_needed || session.client().change_all(steps).await.is_err() {
-            continue;
-        }
-        if depth > 1
-            && let Some((above, _)) = directory.rsplit_once('/')
+    let top = session.bucket_path(bucket);
+    let looks = by_parent
+        .into_iter()
+        .map(|(parent, paths)| candidates(session, &top, parent, paths));
+    let found: Vec<_> = stream::iter(Vec::from_iter(looks))
+        .buffer_unordered(AT_ONCE)
+        .concat()
+        .await;
+
+    // The deepest directories go first. Those of one depth go concurrently, so that they share entries of the log.
+    let depth = |path: &str| path.matches('/').count();
+    let mut levels: BTreeMap<usize, BTreeSet<&str>> = BTreeMap::new();
+    for directory in found {
+        levels.entry(depth(directory)).or_default().insert(directory);
+    }
+    while let Some((level, directories)) = levels.pop_last() {
+        let removals = Vec::from_iter(directories.into_iter().map(|it| remove_if_unneeded(session, it)));
+        let removed: Vec<_> = stream::iter(removals).buffer_unordered(AT_ONCE).collect().await;
+        for parent in removed
+            .into_iter()
+            .flatten()
+            .map(parent_of)
+            .filter(|it| *it != top)
         {
-            all.insert((depth - 1, above), ());
+            levels.entry(level - 1).or_default().insert(parent);
         }
     }
+}
+
+fn parent_of(path: &str) -> &str {
+    path.rsplit_once('/').map_or("", |(parent, _)| parent)
+}
+
+/// Returns those of `parent` and its children `paths` that may be directories which are not needed. `top` is the bucket.
+async fn candidates<'p>(
+    session: &Session,
+    top: &str,
+    parent: &'p str,
+    mut paths: Vec<&'p str>,
+) -> Vec<&'p str> {
+    let node = session.client().stat(parent).await.ok();
+    // A directory without subdirectories has two links.
+    if node.as_ref().is_some_and(|node| node.links == Some(2)) {
+        paths.clear();
+    }
+    paths.extend((parent != top && node.is_some_and(|node| !is_needed(&node))).then_some(parent));
+    paths
+}
+
+fn is_needed(node: &Node) -> bool {
+    let has_quota = node.quota.unwrap_or_default() != Quota::default();
+    let is_implicit = node.kind() == Kind::Directory && node.extended.contains_key(IMPLICIT);
+    node.files > 0 || node.version_files > 0 || has_quota || !is_implicit
+}
+
+/// Returns `directory` if it was removed.
+async fn remove_if_unneeded<'p>(session: &Session, directory: &'p str) -> Option<&'p str> {
+    let node = session.client().stat(directory).await.ok();
+    let node = node.filter(|node| !is_needed(node))?;
+    // These steps fail if an object has been put into the directory in the meantime, or has replaced it.
+    let steps = vec![require(directory, node.version), delete(directory, false)];
+    session.client().change_all(steps).await.ok().map(|_| directory)
 }

@@ -224,7 +224,7 @@ async fn expire_uploads(session: &Session, bucket: &str, rules: &[Rule], now: i6
             expired.push((upload.key, directory.name));
         }
     };
-    uploads::for_each_upload(session, bucket, note).await?;
+    uploads::for_each_upload(session, bucket, "", note).await?;
     for (key, id) in expired {
         if let Err(failure) = uploads::expire_upload(session, bucket, &key, &id).await {
             log::warn!(

@@ -221,7 +221,7 @@ pub(crate) async fn find(session: &Session, bucket: &str, key: &str, what: Find)
 
 async fn file_at(files: &Files, path: &str, what: Find) -> Result<(Node, Option<Opened>), Error> {
     if what == Find::Attributes {
-        return Ok((files.stat_file(path).await?, None));
+        return Ok((files.stat_file_in_batch(path).await?, None));
     }
     let opened = open(files, path, what).await?;
     Ok((opened.node().clone(), Some(opened)))

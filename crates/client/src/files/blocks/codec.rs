@@ -13,17 +13,23 @@
 //!   checksum of a sealed block.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use minfs_proto::data::checksum::combined;
+use minfs_proto::data::direct_writes::Place;
 use minfs_proto::data::shards::{Scheme, Trailer};
 use rusty_erasure::{Coder, Matrix};
 
+use crate::data_servers::shared_memory::{SharedMemory, Slot};
 use crate::files::hash::BlockData;
 
 /// The number of bytes per shard that are verified again without vector instructions. Verifying every byte would double
 /// a write's CPU time.
 const SAMPLE: usize = 2 << 10;
+
+/// The number of bytes per shard that are encoded and verified together, while they are in the CPU's cache.
+const STRIP: usize = 64 << 10;
 
 /// A freshly encoded shard of an erasure-coded block.
 pub(in crate::files) struct NewShard {
@@ -32,6 +38,8 @@ pub(in crate::files) struct NewShard {
     pub trailer: Bytes,
     /// The CRC-32C of `part` followed by `trailer`.
     pub crc32c: u32,
+    /// Where `part` and `trailer` are in shared memory, if they are.
+    pub place: Option<Place>,
 }
 
 impl NewShard {
@@ -58,11 +66,68 @@ fn unpadded(scheme: Scheme, size: u64, index: usize) -> usize {
 /// Encodes a non-empty block into all its shards. `crc32c` is the checksum that the block had when it arrived. Returns
 /// `None` if the block does not match that checksum, or if the parity fails its self-check.
 pub(in crate::files) fn encode_all(scheme: Scheme, block: &Bytes, crc32c: u32) -> Option<Vec<NewShard>> {
-    encode_all_with(&coders(scheme)?, scheme, block, crc32c)
+    encode_into(None, scheme, block, crc32c)
+}
+
+/// Like [`encode_all`], but puts the shards into `memory` as far as it has room.
+pub(in crate::files) fn encode_into(
+    memory: Option<&Arc<SharedMemory>>,
+    scheme: Scheme,
+    block: &Bytes,
+    crc32c: u32,
+) -> Option<Vec<NewShard>> {
+    encode_all_with(&coders(scheme)?, memory, scheme, block, crc32c)
+}
+
+/// The memory of a shard that is being encoded.
+enum Room {
+    /// A slot for the part and the trailer.
+    Shared(Slot),
+    Own(Vec<u8>),
+    /// A part of the block that needs no padding.
+    InBlock(Bytes),
+}
+
+impl Room {
+    fn part(&self, length: usize) -> &[u8] {
+        match self {
+            Room::Shared(slot) => &slot.as_ref()[..length],
+            Room::Own(part) => part,
+            Room::InBlock(part) => part,
+        }
+    }
+
+    /// Returns the bytes `range` of the part, unless the part is in the block already.
+    fn writable(&mut self, range: Range<usize>) -> Option<&mut [u8]> {
+        match self {
+            Room::Shared(slot) => Some(&mut slot.as_mut()[range]),
+            Room::Own(part) => Some(&mut part[range]),
+            Room::InBlock(_) => None,
+        }
+    }
+
+    fn into_shard(self, length: usize, checksum: u32, trailer: &Bytes) -> NewShard {
+        let (part, place) = match self {
+            Room::Shared(mut slot) => {
+                slot.as_mut()[length..].copy_from_slice(trailer);
+                let (shard, place) = slot.freeze();
+                (shard.slice(..length), Some(place))
+            }
+            Room::Own(part) => (part.into(), None),
+            Room::InBlock(part) => (part, None),
+        };
+        NewShard {
+            part,
+            trailer: trailer.clone(),
+            crc32c: crc32c::crc32c_append(checksum, trailer),
+            place,
+        }
+    }
 }
 
 fn encode_all_with(
     (fast, plain): &(Coder, Coder),
+    memory: Option<&Arc<SharedMemory>>,
     scheme: Scheme,
     block: &Bytes,
     crc32c: u32,
@@ -70,76 +135,82 @@ fn encode_all_with(
     let size = block.len() as u64;
     let data = scheme.data();
     let length = scheme.part_bytes(size) as usize;
-    // For each part, `checksums` gets the CRC-32C without the padding, and `padded` the CRC-32C with the padding.
-    let mut parts = Vec::new();
-    let mut checksums = Vec::new();
-    let mut padded = Vec::new();
-    let mut whole = 0;
-    for index in 0..data {
+    let own = Vec::from_iter((0..data).map(|index| {
         let start = block.len().min(index * length);
-        let own = block.slice(start..start + unpadded(scheme, size, index));
-        let checksum = crc32c::crc32c(&own);
-        let padding = vec![0; length - own.len()];
-        whole = combined(whole, checksum, own.len() as u64);
-        checksums.push(checksum);
-        padded.push(crc32c::crc32c_append(checksum, &padding));
-        parts.push(if padding.is_empty() {
-            own
-        } else {
-            [&own[..], &padding].concat().into()
-        });
-    }
-    if whole != crc32c {
-        return None;
-    }
-    let rooms = |length| vec![vec![0; length]; scheme.parity()];
-    let mut parity = rooms(length);
-    fast.encode(&slices(&parts, 0..length), &mut mutable(&mut parity))
-        .ok()?;
-    // Checksum the parity before verifying it. If it is corrupted in memory after the verification, the DataServers
-    // then reject it.
-    padded.extend(parity.iter().map(|part| crc32c::crc32c(part)));
-    parts.extend(parity.into_iter().map(Bytes::from));
-
-    // Verify the parity by decoding. Leave out as many data shards as there are parity shards, so that every parity
-    // byte is used.
-    let mut known = Vec::from_iter(parts.iter().map(|part| Some(&part[..])));
-    let mut again = rooms(length);
-    known[..scheme.parity()].fill(None);
-    let missing = Vec::from_iter(0..scheme.parity());
-    fast.recover(&known, &missing, &mut mutable(&mut again)).ok()?;
-    if !again
-        .iter()
-        .zip(&padded)
-        .all(|(part, expected)| crc32c::crc32c(part) == *expected)
-    {
-        return None;
-    }
-
-    let start = rand::random_range(0..=length.saturating_sub(SAMPLE));
-    let sample = slices(&parts, start..length.min(start + SAMPLE));
-    if !plain.verify(&sample[..data], &sample[data..]).ok()? {
-        return None;
-    }
-
-    let trailer = Bytes::from(
-        Trailer {
-            scheme,
-            size,
-            checksums,
-        }
-        .encode(),
-    );
-    let shard = |(part, checksum)| NewShard {
-        part,
-        trailer: trailer.clone(),
-        crc32c: crc32c::crc32c_append(checksum, &trailer),
+        block.slice(start..start + unpadded(scheme, size, index))
+    }));
+    let room = |index| {
+        let slot = memory.and_then(|memory| memory.take(scheme.shard_bytes(size) as usize));
+        let in_block = own.get(index).filter(|own: &&Bytes| own.len() == length).cloned();
+        (slot.map(Room::Shared).or(in_block.map(Room::InBlock))).unwrap_or_else(|| Room::Own(vec![0; length]))
     };
-    Some(parts.into_iter().zip(padded).map(shard).collect())
+    let mut rooms = Vec::from_iter((0..scheme.width()).map(room));
+
+    // For each part, the CRC-32C without the padding.
+    let mut checksums = vec![0; scheme.width()];
+    let mut again = vec![vec![0; STRIP.min(length)]; scheme.parity()];
+    for start in (0..length).step_by(STRIP) {
+        let strip = start..length.min(start + STRIP);
+        let (of_data, of_parity) = rooms.split_at_mut(data);
+        for ((room, own), checksum) in of_data.iter_mut().zip(&own).zip(&mut checksums) {
+            let own = &own[strip.start.min(own.len())..strip.end.min(own.len())];
+            if let Some(target) = room.writable(strip.clone()) {
+                target[..own.len()].copy_from_slice(own);
+                target[own.len()..].fill(0);
+            }
+            *checksum = crc32c::crc32c_append(*checksum, &room.part(length)[strip.clone()][..own.len()]);
+        }
+        let mut parity = Vec::from_iter(of_parity.iter_mut().filter_map(|it| it.writable(strip.clone())));
+        fast.encode(&slices(of_data, length, strip.clone()), &mut parity)
+            .ok()?;
+        // Checksum the parity before verifying it. If it is corrupted in memory after the verification, the DataServers
+        // then reject it.
+        for (part, checksum) in parity.iter().zip(&mut checksums[data..]) {
+            *checksum = crc32c::crc32c_append(*checksum, part);
+        }
+        if !decodes(fast, &slices(&rooms, length, strip), &mut again) {
+            return None;
+        }
+    }
+    let parts = own.iter().zip(&checksums);
+    let whole = parts.fold(0, |whole, (own, checksum)| {
+        combined(whole, *checksum, own.len() as u64)
+    });
+    let start = rand::random_range(0..=length.saturating_sub(SAMPLE));
+    let sample = slices(&rooms, length, start..length.min(start + SAMPLE));
+    if whole != crc32c || !plain.verify(&sample[..data], &sample[data..]).ok()? {
+        return None;
+    }
+
+    let trailer = Trailer {
+        scheme,
+        size,
+        checksums: checksums[..data].to_vec(),
+    };
+    let trailer = Bytes::from(trailer.encode());
+    for (checksum, own) in checksums.iter_mut().zip(&own) {
+        *checksum = crc32c::crc32c_append(*checksum, &vec![0; length - own.len()]);
+    }
+    let shard = |(room, checksum): (Room, u32)| room.into_shard(length, checksum, &trailer);
+    Some(rooms.into_iter().zip(checksums).map(shard).collect())
 }
 
-fn slices(parts: &[Bytes], range: Range<usize>) -> Vec<&[u8]> {
-    parts.iter().map(|part| &part[range.clone()]).collect()
+/// Verifies the parity in one strip of all `parts` by decoding into `again`. It leaves out as many data parts as there are
+/// parity parts, so that every parity byte is used.
+fn decodes(coder: &Coder, parts: &[&[u8]], again: &mut [Vec<u8>]) -> bool {
+    let mut known = Vec::from_iter(parts.iter().copied().map(Some));
+    known[..again.len()].fill(None);
+    let missing = Vec::from_iter(0..again.len());
+    let mut again = Vec::from_iter(again.iter_mut().map(|room| &mut room[..parts[0].len()]));
+    coder.recover(&known, &missing, &mut again).is_ok()
+        && again.iter().zip(parts).all(|(again, part)| again == part)
+}
+
+fn slices(rooms: &[Room], length: usize, range: Range<usize>) -> Vec<&[u8]> {
+    rooms
+        .iter()
+        .map(|room| &room.part(length)[range.clone()])
+        .collect()
 }
 
 fn mutable(parts: &mut [Vec<u8>]) -> Vec<&mut [u8]> {
@@ -211,6 +282,27 @@ pub(in crate::files) fn decode(
 mod tests {
     use super::*;
 
+    #[test]
+    fn shards_in_shared_memory_equal_the_others_whatever_their_slots_held_before() {
+        let memory = SharedMemory::create(usize::MAX).unwrap();
+        let disk = SharedMemory::attach(memory.descriptor().try_clone_to_owned().unwrap(), 0).unwrap();
+        let scheme = "4+2".parse().unwrap();
+        for size in [1 << 20, 700_001, 4 * STRIP + 1, 1] {
+            let block = Bytes::from(content(size));
+            let crc32c = crc32c::crc32c(&block);
+            let shared = encode_into(Some(&memory), scheme, &block, crc32c).unwrap();
+            for (shared, own) in shared.iter().zip(encode_all(scheme, &block, crc32c).unwrap()) {
+                let read = disk
+                    .read(&shared.place.unwrap(), own.bytes().len() as u64)
+                    .unwrap();
+                assert!(
+                    read == own.bytes() && crc32c::crc32c(&read) == shared.crc32c,
+                    "{size}"
+                );
+            }
+        }
+    }
+
     fn content(size: usize) -> Vec<u8> {
         (0..size).map(|n| (n * n / 3 + 7 * n + 1) as u8).collect()
     }
@@ -242,7 +334,7 @@ mod tests {
         assert!(encode_all(scheme, &block, crc32c ^ 1).is_none());
         // A coder with the wrong matrix can decode its own parity, so only the independent sample check detects it.
         let other = Coder::new(Matrix::reed_solomon(4, 2).unwrap()).unwrap();
-        assert!(encode_all_with(&(other, coders(scheme).unwrap().1), scheme, &block, crc32c).is_none());
+        assert!(encode_all_with(&(other, coders(scheme).unwrap().1), None, scheme, &block, crc32c).is_none());
     }
 
     /// The checksums are of the parity from `gf_gen_cauchy1_matrix` and `ec_encode_data` of Intel's ISA-L.

@@ -147,6 +147,7 @@ impl Files {
             let whole = codec::NewShard {
                 part: data,
                 trailer: Bytes::new(),
+                place: None,
                 crc32c,
             };
             self.data_servers

@@ -2,7 +2,7 @@
 //!
 //! | what is read | transport |
 //! |---|---|
-//! | data that a DataServer in this process finds in the page cache | a function call |
+//! | data that a DataServer in this process finds in the page cache, or a small range on its disk | a function call |
 //! | a whole small block, or a block of one chunk | a gRPC call that carries several blocks |
 //! | anything else | a direct read, piece by piece |
 //! | data that the transports above fail to deliver | the gRPC stream, buffered in memory |
@@ -12,6 +12,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use minfs_net::link::{Link, Movement};
 use minfs_proto::blocks::{CHUNK, MAX_BLOCK_BYTES};
@@ -181,6 +182,9 @@ impl Transfer {
             tokio::task::consume_budget().await;
             return Ok(data);
         }
+        if let Some(data) = self.read_from_local_disk(addr).await {
+            return Ok(data);
+        }
         let servers = self.files.data_servers.clone();
         servers
             .client
@@ -241,13 +245,30 @@ impl Transfer {
             let data = BlockData::verified(data, checksums.iter().copied())?;
             return Some(data.part(start - start % CHUNK as u64, &range));
         }
-        let (length, pieces) = match self.block.crc32c {
+        let read = match self.block.crc32c {
             Some(crc32c) => local.read_matching(self.block.id, crc32c, &range)?,
             None => local.read_cached(self.block.id, &range)?,
         };
+        self.data_of(read, &range)
+    }
+
+    /// Reads a small rest from the disk of a DataServer in this process.
+    async fn read_from_local_disk(&mut self, addr: &str) -> Option<BlockData> {
+        if self.direct.is_some() || self.left() > MAX_BLOCK_BYTES as u64 {
+            return None;
+        }
+        let servers = &self.files.data_servers;
+        let local = servers.client.local(addr)?;
+        let read = local.read_from_disk(self.block.id, self.block.crc32c?, self.wanted.clone());
+        let read = timeout(servers.stall, read).await.ok()??;
+        self.data_of(read, &self.wanted)
+    }
+
+    /// Returns the `pieces` that a local DataServer has read, if they are the bytes `range` of a block with the right `length`.
+    fn data_of(&self, (length, pieces): (u64, Vec<Bytes>), range: &Range<u64>) -> Option<BlockData> {
         let mut data = BlockData::default();
         pieces.into_iter().for_each(|piece| data.push(piece));
-        (length == self.block.size && data.length == range.end - start).then_some(data)
+        (length == self.block.size && data.length == range.end - range.start).then_some(data)
     }
 
     /// Returns whether the block is small enough to be read in a batched call together with other blocks.

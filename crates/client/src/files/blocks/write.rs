@@ -14,6 +14,7 @@ use futures::future::{BoxFuture, join_all};
 use futures::stream::{self, FuturesUnordered, StreamExt};
 use minfs_net::link::{Link, Movement, unless_silent};
 use minfs_proto::blocks::{CHUNK, MAX_BLOCK_BYTES, NewBlock, QUORUM};
+use minfs_proto::data::direct_writes::Place;
 use minfs_proto::data::shards::Scheme;
 use minfs_proto::dfs::write_block_request::Content;
 use minfs_proto::dfs::{WriteBlockMetadata, WriteBlockRequest, WriteBlockResponse};
@@ -437,7 +438,10 @@ impl DataServers {
         };
         let link = Link::to(addr).sent;
         let turn = self.writes.enter(length, link.clone()).await;
-        if let Some(answer) = self.write_directly(addr, &metadata, &[data], &turn.moved).await? {
+        if let Some(answer) = self
+            .write_directly(addr, &metadata, &[data], None, &turn.moved)
+            .await?
+        {
             turn.end();
             return Ok(answer);
         }
@@ -488,6 +492,7 @@ impl DataServers {
         addr: &str,
         metadata: &WriteBlockMetadata,
         pieces: &[&Bytes],
+        place: Option<Place>,
         moved: &Movement,
     ) -> Result<Option<WriteBlockResponse>, Status> {
         let link = Link::to(addr).sent;
@@ -497,7 +502,7 @@ impl DataServers {
             return Ok(None);
         };
         let pieces = stream::iter(Vec::from_iter(pieces.iter().map(|piece| Ok(Bytes::clone(piece)))));
-        let sent = connection.send(metadata, pieces, moved);
+        let sent = connection.at(place).send(metadata, pieces, moved);
         let length = metadata.length.unwrap_or(0);
         while_moving(self.stall, length, &[moved, &link], sent)
             .await

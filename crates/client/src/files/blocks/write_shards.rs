@@ -22,6 +22,7 @@ use tonic::{Code, Status};
 
 use super::codec::{self, NewShard};
 use super::write::{NotStored, Payload};
+use crate::data_servers::shared_memory::SharedMemory;
 use crate::files::data_servers::DataServers;
 use crate::files::{Files, TransferError};
 use crate::meta_servers::retry::describe;
@@ -53,11 +54,12 @@ impl Files {
     ) -> Result<usize, NotStored> {
         let id = block.id;
         let servers = &self.data_servers;
-        let shards = codec::encode_all(scheme, &payload.data, payload.crc32c).ok_or_else(|| {
-            TransferError::Damaged(format!(
-                "block {id}: the parity is wrong: check this machine's memory"
-            ))
-        })?;
+        let shards = codec::encode_into(SharedMemory::installed(), scheme, &payload.data, payload.crc32c)
+            .ok_or_else(|| {
+                TransferError::Damaged(format!(
+                    "block {id}: the parity is wrong: check this machine's memory"
+                ))
+            })?;
         let bytes = scheme.shard_bytes(payload.data.len() as u64) * scheme.width() as u64;
         let turn = servers.writes.enter(bytes, Movement::default()).await;
         let began = tokio::time::Instant::now();
@@ -137,6 +139,7 @@ impl DataServers {
             part,
             trailer,
             crc32c,
+            place,
         }: &NewShard,
         ticket: Bytes,
         moved: &Movement,
@@ -148,10 +151,19 @@ impl DataServers {
             crc32c: Some(*crc32c),
             ticket,
         };
-        match self
-            .write_directly(addr, &metadata, &[part, trailer], moved)
-            .await?
-        {
+        let through_socket = async || {
+            self.write_directly(addr, &metadata, &[part, trailer], None, moved)
+                .await
+        };
+        let response = match place.filter(|_| addr.starts_with("localhost:")) {
+            None => through_socket().await?,
+            place => match self.write_directly(addr, &metadata, &[], place, moved).await {
+                // This DataServer does not share the memory.
+                Err(status) if status.code() == Code::Unimplemented => through_socket().await?,
+                response => response?,
+            },
+        };
+        match response {
             Some(response) if response.success => Ok(()),
             Some(_) => Err(Status::internal("the DataServer did not store the shard")),
             None => {

@@ -20,10 +20,12 @@ use super::Opened;
 use super::located::{Located, changed};
 use super::pieces::{ReadAhead, pieces};
 use crate::Error;
+use crate::client::missing_content;
 use crate::files::blocks::Piece;
 use crate::files::hash::{ContentHash, is_hole};
 use crate::files::temporary::TemporaryFile;
 use crate::files::{Files, LocalPath, Preserve, Progress, TransferError, joined};
+use crate::namespace::{FileToLocate, by_name};
 
 /// How many times a download restarts because the file has changed. A file that a mount is writing changes about once a
 /// second.
@@ -155,6 +157,18 @@ impl Files {
             }
             fetched => fetched,
         }
+    }
+
+    /// Returns the attributes of a file like [`Self::stat_file`], in a request that concurrent callers share. It does not
+    /// set [`Node::is_being_written`].
+    ///
+    /// # Errors
+    /// Returns [`Error::NotFound`] if `path` does not exist, and [`Error::FailedPrecondition`] if it is a directory.
+    #[doc(hidden)]
+    pub async fn stat_file_in_batch(&self, path: &str) -> Result<Node, Error> {
+        let no_blocks = FileToLocate::to_read(by_name(path), Some((0..0).into()));
+        let located = self.requests.locate(&self.client, no_blocks).await?;
+        located.node.ok_or_else(|| missing_content("Locate"))
     }
 
     /// The attributes of a file.

@@ -57,6 +57,7 @@ pub struct Compaction {
     store: Arc<Inner>,
     pack: Arc<PackFile>,
     records: std::vec::IntoIter<Head>,
+    is_urgent: bool,
 }
 
 impl Index {
@@ -114,27 +115,41 @@ impl Compaction {
             }
             drop(index);
             let records = records.into_iter();
-            return Ok(Some(Compaction { store, pack, records }));
+            return Ok(Some(Compaction {
+                store,
+                pack,
+                records,
+                is_urgent: full,
+            }));
         }
     }
 
-    /// Processes about 1 MiB of records, and returns their size. When no records are left, deletes the pack and returns
-    /// `None`.
+    /// Returns whether the disk was nearly full when this compaction began.
+    pub fn is_urgent(&self) -> bool {
+        self.is_urgent
+    }
+
+    /// Processes about 1 MiB of records, and returns the size of those that were copied. When no records are left, deletes
+    /// the pack and returns `None`.
     ///
     /// # Errors
     /// Fails with an I/O error. The pack is then kept, and a later compaction continues the work.
     pub fn step(&mut self) -> io::Result<Option<usize>> {
         let mut changes = Vec::new();
         let mut bytes = 0;
+        let mut copied = 0;
         let has_other_stale = self.store.index().has_other_stale(self.pack.number);
         while bytes < STEP
             && let Some(head) = self.records.next()
         {
             bytes += head.size() as usize;
-            changes.extend(
-                self.change(&head, has_other_stale)?
-                    .map(|change| (head.block, change)),
-            );
+            let Some(change) = self.change(&head, has_other_stale)? else {
+                continue;
+            };
+            if matches!(change, PackChange::Move { .. }) {
+                copied += head.size() as usize;
+            }
+            changes.push((head.block, change));
         }
         if bytes == 0 {
             self.remove()?;
@@ -143,7 +158,7 @@ impl Compaction {
         if !changes.is_empty() {
             futures::executor::block_on(self.store.packs.commit(changes))?;
         }
-        Ok(Some(bytes))
+        Ok(Some(copied))
     }
 
     /// Returns the change that must be written to the newest pack before the record `head` may be discarded.

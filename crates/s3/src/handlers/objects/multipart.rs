@@ -228,7 +228,7 @@ pub(crate) async fn list_multipart_uploads(
             page.pop_last();
         }
     };
-    uploads::for_each_upload(&call.session, &input.bucket, add).await?;
+    uploads::for_each_upload(&call.session, &input.bucket, &prefix, add).await?;
     let truncated = page.len() > most && page.pop_last().is_some();
     let (next_key_marker, next_upload_id_marker) =
         page.keys().next_back().filter(|_| truncated).cloned().unzip();

@@ -2,7 +2,7 @@
 
 use futures::{StreamExt, stream};
 use minfs_client::proto::admin::Right;
-use minfs_client::proto::objects::object_keys::{ITSELF, NULL, version_id};
+use minfs_client::proto::objects::object_keys::{NULL, version_id};
 use minfs_client::proto::v1::{Condition, Create, DeleteObject, DeleteVersion};
 use minfs_client::{AttributeChange, Error, Kind, Node, Operation, Outcome, Reason};
 
@@ -16,7 +16,7 @@ use crate::store::settings::Versioning;
 use crate::store::versions;
 
 /// The number of deletions of one request that are processed concurrently.
-const AT_ONCE: usize = 16;
+const AT_ONCE: usize = 64;
 
 /// The number of deletions in one request to the MetaServers. Even with the longest keys, such a request stays within
 /// their size limit.
@@ -108,17 +108,8 @@ pub(crate) async fn delete_each(
 /// Removes the directories that the deletion of `keys` has left empty. This includes a directory that has the same name
 /// as a key.
 pub(crate) async fn tidy(session: &Session, bucket: &str, keys: Vec<String>) {
-    // Use `stat` instead of `locate_each`: a key may still have an object, and `locate_each` would return all of its
-    // blocks.
-    let paths = stream::iter(keys).map(|key| async move {
-        let path = session.path(bucket, &key);
-        match session.client().stat(&path).await {
-            Ok(node) if node.kind() == Kind::Directory => format!("{path}/{ITSELF}"),
-            Ok(_) | Err(_) => path,
-        }
-    });
-    let paths: Vec<String> = paths.buffer_unordered(AT_ONCE).collect().await;
-    directories::remove_empty_directories(session, bucket, &paths).await;
+    let paths = keys.iter().map(|key| session.path(bucket, key));
+    directories::remove_empty_directories(session, bucket, &Vec::from_iter(paths)).await;
 }
 
 async fn delete_one(session: &Session, bucket: &str, deletion: &Deletion) -> Result<Deleted> {
@@ -168,10 +159,8 @@ pub(crate) async fn delete_present(
     version: Option<u64>,
 ) -> Result<Deleted> {
     let versioning = session.bucket(bucket).await?.versioning;
-    let answer = session
-        .client()
-        .change(delete_object(session, bucket, key, version))
-        .await;
+    let deletion = delete_object(session, bucket, key, version);
+    let answer = session.files.change_in_batch(deletion).await;
     deleted(session, bucket, key, versioning, version, answer).await
 }
 

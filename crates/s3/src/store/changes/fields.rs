@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use minfs_client::proto::objects::object_keys::{APPROVED_ACL, ATTRIBUTES, version_id};
 use minfs_client::proto::v1::ChangeVersion;
-use minfs_client::{AttributeChange, Node, Operation, Reason};
+use minfs_client::{AttributeChange, Moment, Node, Operation, Reason};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
@@ -60,10 +60,16 @@ pub(crate) async fn set_field(
     value: Option<Box<RawValue>>,
 ) -> Result<()> {
     let stored = stored_at(&version.node);
-    for _ in 0..TRIES {
-        let present = objects::find(session, bucket, key, Find::Attributes).await?;
-        let present = present.filter(|present| stored_at(&present.node) == stored);
-        let steps = match &present {
+    let is_present = version.files.client().moment() == Moment::PRESENT;
+    for attempt in 0..TRIES {
+        let found;
+        let present = if attempt == 0 && is_present {
+            Some(version)
+        } else {
+            found = objects::find(session, bucket, key, Find::Attributes).await?;
+            found.as_ref().filter(|found| stored_at(&found.node) == stored)
+        };
+        let steps = match present {
             Some(Object { path, node, .. }) => vec![
                 require(path, node.version),
                 set_attributes(path, change_of(node, field, value.clone())),

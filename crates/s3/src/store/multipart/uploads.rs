@@ -7,6 +7,8 @@
 //!
 //! An upload is stored under the topmost parent directory of its key in which the user may write. Usually that is the
 //! bucket itself. If it is a deeper directory, the upload id ends with the depth of that directory, as in `…-2`.
+//!
+//! An upload id begins with a [`fingerprint`] of its key. So a listing reads only the uploads that may have its prefix.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -21,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use crate::store::attributes::{Attributes, Copied, MAX_PARTS, etag_of, is_token, stored_at};
 use crate::store::changes::write::{self, StoredObject, UploadBody};
 use crate::store::checksums::StoredChecksum;
-use crate::store::clock::new_id;
+use crate::store::clock::now_ms;
 use crate::store::directories::{self, create_directory, delete, implicit};
 use crate::store::error::{Result, StoreError};
 use crate::store::lock::Lock;
@@ -31,6 +33,12 @@ use crate::store::settings::Versioning;
 
 /// The extended attribute of an upload's directory that stores the `Upload` as JSON.
 pub(crate) const UPLOAD: &str = "s3.upload";
+
+/// The number of digits of an upload id that are reserved for the fingerprint.
+const FINGERPRINT: usize = 37;
+
+/// The ids of uploads that were begun by 0.7.0 or earlier have no fingerprint. They begin with this digit.
+const WITHOUT_FINGERPRINT: &str = "0";
 
 /// The key and the properties of the object that a multipart upload will create.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -154,13 +162,32 @@ async fn new_upload_id(session: &Session, bucket: &str, key: &str) -> Result<Str
     let granted = granted(session, Right::Write).await?.unwrap_or_default();
     let top = session.bucket_path(bucket);
     let path = session.path(bucket, key);
+    // The time makes the uploads of one key sort by their beginning. With the depth, an id has at most 64 characters.
+    let random = rand::random::<u64>() >> 16;
+    let id = format!(
+        "{:0<FINGERPRINT$}{:011x}{random:012x}",
+        fingerprint(key),
+        now_ms()
+    );
     let mut way = std::iter::once(top.as_str()).chain(session.directories(bucket, &path));
     Ok(
         match way.position(|directory| is_below_any(directory, &granted)) {
-            None | Some(0) => new_id(),
-            Some(depth) => format!("{}-{depth}", new_id()),
+            None | Some(0) => id,
+            Some(depth) => format!("{id}-{depth}"),
         },
     )
+}
+
+/// Returns `f`, and one hexadecimal digit for each group of three bytes at the start of `key`. Each digit is a hash of its
+/// group and all earlier ones. So the fingerprint of a prefix is a prefix of the fingerprints of all keys that have it.
+fn fingerprint(key: &str) -> String {
+    let mut fingerprint = "f".to_owned();
+    let mut hash = 0;
+    for group in key.as_bytes().as_chunks::<3>().0.iter().take(FINGERPRINT - 1) {
+        hash = crc32c::crc32c_append(hash, group);
+        fingerprint.extend(char::from_digit(hash % 16, 16));
+    }
+    fingerprint
 }
 
 /// Returns the path of an upload's directory. A malformed id fails with `NoSuchUpload`.
@@ -325,11 +352,13 @@ pub(crate) async fn parts(
     Ok(parts)
 }
 
-/// Calls `visit` for each upload in the bucket that the user may see. The second argument is the upload's directory,
-/// whose name is the upload id. The order is unspecified, and the number of uploads is unbounded.
+/// Calls `visit` for each upload in the bucket that the user may see and whose key has the `prefix`, and for some others. The
+/// second argument is the upload's directory, whose name is the upload id. The order is unspecified, and the number of
+/// uploads is unbounded.
 pub(crate) async fn for_each_upload(
     session: &Session,
     bucket: &str,
+    prefix: &str,
     mut visit: impl FnMut(Upload, Node),
 ) -> Result<()> {
     let top = session.bucket_path(bucket);
@@ -339,10 +368,14 @@ pub(crate) async fn for_each_upload(
     };
     let mut places = BTreeSet::from_iter(session.client().find_users(request).await?.granted_paths);
     places.insert(top);
-    for place in &places {
+    let beginnings = [fingerprint(prefix), WITHOUT_FINGERPRINT.to_owned()];
+    let searches = places
+        .iter()
+        .flat_map(|place| beginnings.iter().map(move |it| (place, it)));
+    for (place, beginning) in Vec::from_iter(searches) {
         let directory = format!("{place}/{UPLOADS}");
         let listed = async {
-            let mut pages = session.client().pages(&directory, "")?;
+            let mut pages = session.client().pages(&directory, beginning)?;
             while let Some(page) = pages.next().await? {
                 for node in page {
                     // Check that the key and the id lead back to this directory. Otherwise a writer could forge an

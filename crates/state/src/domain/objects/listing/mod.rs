@@ -12,12 +12,12 @@
 use std::ops::ControlFlow;
 
 use minfs_proto::ids::InodeId;
-use minfs_proto::objects::object_keys::{MAX_KEY_BYTES, names_of};
+use minfs_proto::objects::object_keys::{MAX_KEY_BYTES, is_reserved, names_of};
 
 use self::level::{DeferredItem, DirectorySpan, Level, Next, places_of, versions_of};
 use crate::domain::access::rights::Access;
 use crate::domain::history::read_versions::{self, Versions, View};
-use crate::domain::state::{Entry, Stamp};
+use crate::domain::state::{Entry, EntryKind, Stamp};
 use crate::domain::tables::ReadTables;
 use crate::domain::tree::buckets::is_folder;
 
@@ -240,9 +240,43 @@ impl<T: ReadTables> Walk<'_, T> {
         Ok(())
     }
 
+    /// Returns whether the directory `key` yields a common prefix, as far as its entry or its first name shows that. Such
+    /// a directory need not be entered.
+    fn is_surely_common(&mut self, key: &str, versions: &[Version]) -> Result<bool, T::Error> {
+        let Question {
+            at,
+            prefix,
+            delimiter,
+            after,
+            ..
+        } = self.question;
+        let (Some(Stamp::PRESENT), [Version { entry, .. }], Some(rest)) =
+            (*at, versions, key.strip_prefix(prefix))
+        else {
+            return Ok(false);
+        };
+        let is_passed = *key <= *after.key || after.whole_prefix && key.starts_with(&after.key);
+        if delimiter.is_empty() || !rest.contains(delimiter) || is_passed || key.len() > MAX_KEY_BYTES {
+            return Ok(false);
+        }
+        if is_folder(entry) {
+            return Ok(true);
+        }
+        self.records += 1;
+        let first = self.tables.children(entry.inode, "", 1)?.pop();
+        Ok(first.is_some_and(|(name, first)| {
+            matches!(first.kind, EntryKind::File { .. })
+                && !is_reserved(&name)
+                && key.len() + name.len() <= MAX_KEY_BYTES
+        }))
+    }
+
     fn take(&mut self, next: Next) -> Result<ControlFlow<()>, T::Error> {
         match next {
             Next::Object(key, versions) => return self.object(key, versions),
+            Next::Directory(key, versions) if self.is_surely_common(&key, &versions)? => {
+                return Ok(self.found(key, Vec::new()));
+            }
             Next::Directory(key, versions) => {
                 let places = places_of(&versions);
                 self.enter(key, versions, places)?;
