@@ -4,7 +4,7 @@
 //!
 //! - The speed of `put` and `get`, compared with writing the same bytes to the same disk.
 //! - Files (`transfers`) written and read per second, compared with SeaweedFS.
-//! - S3 objects and byte ranges transferred per second, compared with MinIO (`minio`).
+//! - S3 objects and byte ranges transferred per second, compared with MinIO (`minio`), and other requests (`s3_requests`).
 //!
 //! Three MetaServers and four DataServers run on this machine. The DataServers use the same short intervals as in the
 //! tests. A write counts as done when it is flushed.
@@ -21,6 +21,8 @@
 #![allow(clippy::unwrap_used)]
 
 mod minio;
+mod s3_requests;
+mod s3_servers;
 mod seaweed;
 #[path = "../../tests/support/mod.rs"]
 mod support;

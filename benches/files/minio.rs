@@ -1,23 +1,17 @@
 //! How fast objects and ranges of them move through S3: `minfs server` beside MinIO. Each has one directory on one disk, and flushes
 //! it; for erasure coding with 4+2, each has six. Also what a bucket policy costs.
 
-use std::path::PathBuf;
-use std::process::{Command, Stdio};
-use std::time::Duration;
-
 use bytes::Bytes;
 use futures::TryStreamExt;
-use object_store::aws::AmazonS3;
 use object_store::path::Path;
-use object_store::signer::{SignedUrlOptions, Signer};
+use object_store::signer::SignedUrlOptions;
 use object_store::{ObjectStoreExt, PutPayload};
 
+use super::s3_requests;
+use super::s3_servers::{Bucket, Server};
 use super::support::blocks::content;
-use super::support::cluster::Port;
 use super::support::minfs::done;
-use super::support::process::{Running, processor_time, program};
-use super::support::s3_gateway::{KEY, builder, client};
-use super::support::wait::until;
+use super::support::s3_gateway::builder;
 use super::table::{self, Rounds, turns};
 
 const ROUNDS: usize = 5;
@@ -40,96 +34,6 @@ const CODED: [Case<'_>; 2] = [
 const COST: &str = "servers' CPU time: s per GiB from 1 MiB on, else ms per request";
 /// Each object is read so often in a round.
 const READS: usize = 3;
-/// Limit for the start.
-const START: Duration = Duration::from_mins(1);
-
-/// A server. It ends with this value.
-struct Server {
-    process: Running,
-    endpoint: String,
-    _port: Port,
-}
-
-impl Server {
-    fn minfs(data: &[PathBuf]) -> Server {
-        let mut command = Command::new(program("minfs"));
-        command.arg("server").args(data).arg("--s3");
-        command.envs([("MINFS_ACCESS_KEY", KEY[0]), ("MINFS_SECRET_KEY", KEY[1])]);
-        Server::started(command)
-    }
-
-    fn minio(minio: &str, data: &[PathBuf]) -> Server {
-        let mut command = Command::new(minio);
-        command.arg("server").args(data).arg("--address");
-        command.envs([("MINIO_ROOT_USER", KEY[0]), ("MINIO_ROOT_PASSWORD", KEY[1])]);
-        // It asks nobody for a newer version, and opens no second port.
-        command.envs([("MINIO_UPDATE", "off"), ("MINIO_BROWSER", "off")]);
-        if data.len() > 1 {
-            // Without `CI`, it refuses directories on the root file system.
-            command.envs([("MINIO_STORAGE_CLASS_STANDARD", "EC:2"), ("CI", "true")]);
-        }
-        Server::started(command)
-    }
-
-    /// `command` lacks only the address.
-    fn started(mut command: Command) -> Server {
-        let port = Port::free();
-        let address = format!("127.0.0.1:{}", port.number);
-        command.arg(&address).stdout(Stdio::null()).stderr(Stdio::null());
-        Server {
-            process: command.spawn().map(Running).unwrap(),
-            endpoint: format!("http://{address}"),
-            _port: port,
-        }
-    }
-
-    /// Makes a bucket.
-    async fn bucket(&self, name: &str) -> Bucket<'_> {
-        let bucket = Bucket {
-            store: client(&self.endpoint, name),
-            server: self,
-        };
-        until("the bucket is made", START, async || {
-            bucket.configure(SignedUrlOptions::default(), String::new()).await
-        })
-        .await;
-        bucket
-    }
-}
-
-struct Bucket<'s> {
-    store: AmazonS3,
-    server: &'s Server,
-}
-
-impl Bucket<'_> {
-    /// Sends a PUT for the bucket itself.
-    async fn configure(&self, query: SignedUrlOptions, body: String) -> Option<()> {
-        let root = Path::default();
-        let url = self
-            .store
-            .signed_url_opts(reqwest::Method::PUT, &root, START, &query);
-        let request = reqwest::Client::new().put(url.await.unwrap());
-        let answer = request
-            .header("content-length", body.len())
-            .body(body)
-            .send()
-            .await;
-        answer.ok()?.error_for_status().ok().map(drop)
-    }
-
-    /// The CPU time of the server so far, with the processes of its disks.
-    fn used(&self) -> Duration {
-        let server = self.server.process.id();
-        let threads = std::fs::read_dir(format!("/proc/{server}/task"))
-            .unwrap()
-            .flatten();
-        let lists = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok());
-        let children = Vec::from_iter(lists).join(" ");
-        let children = children.split_whitespace().map(|child| child.parse().unwrap());
-        children.chain([server]).map(processor_time).sum()
-    }
-}
 
 /// Prints the tables. `minio` is MinIO's program. `count` is the number of range requests in a round.
 pub async fn measure(minio: &str, count: usize) {
@@ -147,6 +51,12 @@ pub async fn measure(minio: &str, count: usize) {
     }
     if super::is_wanted("ranges") {
         ranges(&buckets, count).await;
+    }
+    if super::is_wanted("requests") {
+        s3_requests::compare(&buckets).await;
+    }
+    if super::is_wanted("slow disk") {
+        s3_requests::on_slow_disks().await;
     }
     if super::is_wanted("policy") {
         let buckets = [minfs.bucket("with").await, minfs.bucket("without").await];

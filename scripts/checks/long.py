@@ -125,8 +125,9 @@ def all_parts(full: bool) -> dict[str, Part]:
             tools="fuse s3 network",
         ),
         "mount-coherence": Part(
-            "files that are open in two mounts: random calls against a local disk, readers beside writers",
+            "files that are open in two mounts: random calls against a local disk, readers beside writers, races",
             larger(f"MINFS_MOUNT_ROUNDS={size(100, 2000)} MINFS_MOUNT_SECONDS={size(20, 300)}", cluster, "mount::coherence"),
+            ignored(cluster, "mount::the_conditions_of_a_call_hold_in_a_race"),
             tools="fuse",
         ),
         "mount-counts": Part(
@@ -195,8 +196,8 @@ def all_parts(full: bool) -> dict[str, Part]:
             tools="s3 fuse network minio seaweedfs", root=True,
         ),
         "limits": Part(
-            "the limits of the manual, at their values and beyond",
-            ignored(cluster, "integrations::limits"),
+            "the limits of the manual, at their values and beyond; the bytes that mounts fetch",
+            ignored(cluster, "integrations::limits integrations::waste_of_mounts"),
             tools="s3 fuse network", root=True,
         ),
         "volumes": Part("the CSI driver without Kubernetes", ignored(cluster, "integrations::volumes"), tools="s3 fuse network", root=True),

@@ -47,7 +47,7 @@ fn apply_and_single_sign_on() {
 
 #[test]
 fn restores_and_moves() {
-    run(&["test_restores", "test_moves"]);
+    run(&["test_restores", "test_moves", "test_databases"]);
 }
 
 #[test]
@@ -67,6 +67,7 @@ fn imports() {
 }
 
 #[test]
+#[ignore = "long: takes a minute of CPU time"]
 fn imports_from_other_vendors() {
     run(&["test_vendors"]);
 }
@@ -77,8 +78,14 @@ fn like_minio() {
 }
 
 #[test]
-fn waste() {
-    run(&["test_waste"]);
+fn cost_of_s3_requests() {
+    run(&["test_waste.S3Requests"]);
+}
+
+#[test]
+#[ignore = "long: takes a minute of CPU time"]
+fn waste_of_mounts() {
+    run(&["test_waste.Mounts"]);
 }
 
 #[test]

@@ -46,3 +46,31 @@ class Mounts(unittest.TestCase):
                 file.write(b"new")
             self.assertTrue((top / "3").read_bytes() == new)
             self.assertTrue((top / "4").read_bytes() == b"new" + bytes(size - 3))
+
+
+class S3Requests(unittest.TestCase):
+    def cost(self, site, work):
+        """The calls of the MetaServer's file system, and the log entries."""
+        port = int(site.options[1].rpartition(":")[2])
+        names = ['minfs_requests_total{service="minfs.v1.FileSystem"', "minfs_raft_last_log_index"]
+        before = [metric(f"http://localhost:{port + 3000}", name) for name in names]
+        work()
+        return [metric(f"http://localhost:{port + 3000}", name) - then for name, then in zip(names, before, strict=True)]
+
+    def test_a_request_costs_few_calls_and_entries(self):
+        site = Server("--bucket", "data")
+        s3, tags = site.s3, {"TagSet": [{"Key": "a", "Value": "b"}]}
+        flat, deep = [f"k{number}" for number in range(40)], [f"d{number}/k" for number in range(40)]
+        for key in flat + deep:
+            s3.put_object(Bucket="data", Key=key, Body=b"x")
+        steps = {
+            "head": (lambda: [s3.head_object(Bucket="data", Key=key) for key in flat], 1, 0),
+            "tag": (lambda: [s3.put_object_tagging(Bucket="data", Key=key, Tagging=tags) for key in flat], 2, 1),
+            "delete": (lambda: [s3.delete_object(Bucket="data", Key=key) for key in flat], 3, 1),
+            "delete folders": (lambda: s3.delete_objects(Bucket="data", Delete={"Objects": [{"Key": key} for key in deep]}), 3, 1),
+        }
+        for name, (work, calls, entries) in steps.items():
+            cost = self.cost(site, work)
+            # The server's own work, such as collecting garbage, adds a few.
+            self.assertLess(cost[0], 40 * (calls + 0.5), name)
+            self.assertLess(cost[1], 40 * (entries + 0.5), name)

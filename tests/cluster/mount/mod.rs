@@ -80,6 +80,7 @@ async fn queued_changes_outlive_their_session() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: takes two minutes"]
 async fn the_conditions_of_a_call_hold_in_a_race() {
     on_one_node("conditions.py", LIMIT).await;
 }
