@@ -1,7 +1,7 @@
 //! The memory that `minfs server` shares with the processes of its disks. The server encodes shards into it, and sends a
 //! disk only their [`Place`]. So no shard is copied through a socket.
 //!
-//! The memory is a sparse file of slots. Its first part has a secret, and a [`Control`] for each slot. Only a writer that
+//! The memory is a sparse file of slots. Its first part has a secret, and a `Control` for each slot. Only a writer that
 //! knows the secret can name a slot, so no other client can have foreign bytes stored or checksummed.
 //!
 //! Invariant: the bytes of a slot do not change while a disk holds them, even if that disk hangs and the writer has given
